@@ -71,6 +71,8 @@ pub(crate) struct Withdrawals {
     with_new_tokens: BTreeSet<ConsumerRef>,
     /// The names that apps got after the backup, each with the name that the backup has.
     saved_names: BTreeMap<ConsumerRef, ConsumerRef>,
+    /// The same from a later state, for the renames that the audit log lacks.
+    later_names: BTreeMap<ConsumerRef, ConsumerRef>,
     /// The names that apps have left, up to the current audit entry.
     left_names: BTreeSet<ConsumerRef>,
     /// The edges that joined with a Kubernetes pod's token after the backup. The restored state has no record of their
@@ -590,6 +592,7 @@ impl Withdrawals {
     ) -> Result<Vec<AuditEntry>> {
         self.add_key_replacements(state)?;
         self.add_scope_edits(state)?;
+        self.add_last_moves(state)?;
         self.note_denials(state)?;
 
         // The nodes to revoke have no envelope of an active key epoch, so revoking them needs no new epoch.

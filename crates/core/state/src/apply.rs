@@ -301,7 +301,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
     apps::rewiring::record(view)?;
     apps::conflicts::check(view, body)?;
     places::check_new_bindings(view)?;
-    apps::owners::check_new_apps(view, identity)?;
+    apps::owners::check_new_names(view, identity)?;
     Ok(reply)
 }
 
@@ -420,6 +420,7 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
             // Deploying a Worker also binds, but is not subject to this check.
             if view.supports(Feature::ConsumerBindCheck)? {
                 apps::guard::check_may_bind_to(view, identity, consumer)?;
+                apps::guard::check_binding_ends_with_role(view, identity, consumer, *store)?;
             }
             consumers::bind(view, identity, consumer, name, *store, *target, *replace)
         }

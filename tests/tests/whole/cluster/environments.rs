@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tests::{
-    process::{Fleet, Tier, until},
+    process::{Fleet, Tier},
     support::{
         apps::{AppCluster, assert_contains},
         domains::run,
@@ -111,6 +111,9 @@ async fn check_restore_keeps_boundaries(uses_audit: bool) {
         store create shared --environment staging
         consumer bind promoted --store shared
         app create demoted --environment other --project shop --from -
+        app create back --environment other --from -
+        app create live --environment staging --from -
+        app create next --environment staging --from -
         app create bill --environment staging --from -";
     run_all(&fleet, before).await;
     let directory = fleet.dir().join("saved");
@@ -127,6 +130,13 @@ async fn check_restore_keeps_boundaries(uses_audit: bool) {
         secret set demoted/KEY --generate 20
         secret destroy demoted/KEY --exact 1 --yes
         store move demoted --environment staging --yes
+        secret set back/KEY --generate 20
+        secret destroy back/KEY --exact 1 --yes
+        store move back --environment staging --yes
+        store move back --environment other --yes
+        app rename live retired
+        app delete retired --yes
+        app rename next live
         app rename bill billing
         app create bill --environment staging --yes
         app delete bill --yes
@@ -140,7 +150,10 @@ async fn check_restore_keeps_boundaries(uses_audit: bool) {
     let directory = text(&directory);
     let source =
         if uses_audit { vec![&directory, "--at", &at, "--audit", &audit] } else { vec![&directory, "--at", &at] };
-    assert_contains(&restore_node(&mut fleet, "control-1", &source).await.stdout, &["demoted/KEY in shop is deleted"]);
+    assert_contains(
+        &restore_node(&mut fleet, "control-1", &source).await.stdout,
+        &["demoted in shop has moved from other"],
+    );
 
     write(&fleet, "set", "promoted/KEY", "prod").await;
     assert_eq!(get(&fleet, 0, "web", "promoted").await.trim(), "prod");
@@ -149,14 +162,12 @@ async fn check_restore_keeps_boundaries(uses_audit: bool) {
     }
     assert_contains(&pipe(&fleet, 0, "", "consumer bindings promoted").await, &["shared"]);
     assert_contains(&get(&fleet, 4, "test", "demoted").await, &["no variable of that name"]);
-    assert_eq!(get(&fleet, 0, "test", "bill").await.trim(), "saved");
+    for (edge, app) in [("test", "bill"), ("test", "next"), ("web", "back")] {
+        assert_eq!(get(&fleet, 0, edge, app).await.trim(), "saved");
+    }
 
-    run(&fleet, "secret undelete demoted/KEY --wait").await;
-    until("the secret to be re-encrypted", async || {
-        let run = fleet.cli.try_run(&["get", "demoted", "KEY", "--edge", &text(&fleet.socket("test"))]).await;
-        if run.stdout.contains("saved") { Ok(()) } else { Err(format!("{run:?}")) }
-    })
-    .await;
+    // Only the audit log shows that the value was destroyed before the move.
+    pipe(&fleet, if uses_audit { 3 } else { 0 }, "", "secret undelete demoted/KEY").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

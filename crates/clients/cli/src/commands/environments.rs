@@ -184,7 +184,7 @@ pub(super) async fn wait_for_move(
             if !shown.moving {
                 return Ok::<_, Failure>(shown);
             }
-            tokio::time::sleep(MOVE_POLL_INTERVAL).await;
+            tokio::time::sleep_until(tokio::time::Instant::now() + MOVE_POLL_INTERVAL).await;
         }
     };
     let message = "the store has moved, but its values are still being re-encrypted: run this again to wait longer";

@@ -180,7 +180,7 @@ async fn dispatch(session: &Session, client: Client, command: SecretCommand) -> 
         }
         SecretCommand::Versions { secret } => list_versions(session, &client, &secret).await,
         SecretCommand::Usage(arguments) => usage::run(session, &client, &arguments).await,
-        SecretCommand::Import(arguments) => imports::run(session, &client, arguments).await,
+        SecretCommand::Import(arguments) => imports::run(session, &client, *arguments).await,
         SecretCommand::Copy { source, target, scopes, wait } => {
             copy_secret(session, &client, &source, &target, scopes, wait).await
         }

@@ -232,7 +232,7 @@ pub enum SecretCommand {
     ///
     /// With --update, services see either all old values or all new values. An import that is too large for one change
     /// is split, which needs --yes if it replaces values. With --from-api, names, scopes and comments come from a remote store.
-    Import(ImportArgs),
+    Import(Box<ImportArgs>),
     /// Ask the rotator for a new value now
     Rotate {
         /// Any secret of the group

@@ -21,7 +21,7 @@ use super::Withdrawals;
 
 impl Withdrawals {
     pub(super) fn add_environment_changes(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
-        self.moves.add_entry(state, entry)?;
+        self.moves.add_entry(entry);
         for change in entry.changes() {
             match change.scope {
                 GrantScope::Account(account)
@@ -32,7 +32,7 @@ impl Withdrawals {
                     }
                 }
                 GrantScope::Store(account, store) if entry.action != CommandKind::RaiseFeatureLevel => {
-                    self.add_move(state, account, store, change)?;
+                    self.add_move(state, (account, store), change)?;
                 }
                 _ => {}
             }

@@ -1,77 +1,121 @@
 //! Repeats the moves of stores, so that the next value reaches only the edges of the later environment.
 //!
-//! A store may have been emptied of production's values before it left production. Its restored secrets are then
-//! deleted before it moves, because the edges of the new environment never had them.
+//! A store may have lost production's values before it left production. The restored store loses them too before it
+//! moves, because the new environment never had them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use state::{
     AuditChange, AuditEntry, AuditField, AuditValue, CommandBody, CommandKind, Propagated, Rejection, State, StoreEdit,
-    limits::{PAGE_MAX, VERSIONS_MAX},
+    limits::PAGE_MAX,
     read_all_pages,
     record::{Place, SecretRecord},
 };
-use types::{AccountId, ConsumerRef, EnvironmentName, SecretId, StoreId};
+use types::{AccountId, ConsumerRef, EnvironmentName, SecretId, StoreId, Version};
 
 use super::Withdrawals;
 use crate::review::Names;
 
-/// What the audit log has shown so far.
 #[derive(Default)]
 pub(super) struct Moves {
-    /// The secrets that may have lost a version.
-    thinned: BTreeSet<SecretId>,
-    /// The stores whose version limit has changed.
-    limited: BTreeSet<StoreId>,
-    seen: BTreeSet<(StoreId, EnvironmentName)>,
+    /// What the audit entries so far have done to the secrets of each store.
+    histories: BTreeMap<StoreId, History>,
+    /// The last environment of each store that has moved, and what it had lost by then.
+    last: BTreeMap<(AccountId, StoreId), (EnvironmentName, Vec<Loss>)>,
+}
+
+#[derive(Default)]
+struct History {
+    /// The lowest version limit that was set.
+    limit: Option<u64>,
+    writes: BTreeMap<SecretId, u64>,
+    deleted: BTreeSet<SecretId>,
+    /// `None` stands for all versions.
+    destroyed: BTreeSet<(SecretId, Option<Version>)>,
+}
+
+enum Loss {
+    Deleted(SecretId),
+    Destroyed(SecretId),
+    Version(SecretId, Version),
 }
 
 impl Moves {
-    pub(super) fn add_entry(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
-        let Some(store) = entry.target.store else { return Ok(()) };
-        if entry.changes().iter().any(|change| change.is_of(AuditField::STORE_VERSIONS)) {
-            self.limited.insert(store);
-            let secrets = list_secrets(state, store)?.into_iter();
-            self.thinned.extend(secrets.filter(|(_, record)| record.versions.len() > 1).map(|(secret, _)| secret));
+    pub(super) fn add_entry(&mut self, entry: &AuditEntry) {
+        let Some(store) = entry.target.store else { return };
+        let history = self.histories.entry(store).or_default();
+        for change in entry.changes().iter().filter(|change| change.is_of(AuditField::STORE_VERSIONS)) {
+            history.limit =
+                read_text(change).and_then(|limit| limit.parse().ok()).into_iter().chain(history.limit).min();
         }
 
         let deletes = |change: &AuditChange| change.is_of(AuditField::VERSION) && change.after.is_none();
-        if matches!(entry.action, CommandKind::Destroy | CommandKind::DeleteSecrets)
-            || entry.changes().iter().any(deletes)
-            || self.limited.contains(&store)
-            || state.version_limit(store)? < VERSIONS_MAX as u64
-        {
-            self.thinned.extend(&entry.target.secrets);
+        let is_deletion = entry.action == CommandKind::DeleteSecrets || entry.changes().iter().any(deletes);
+        for &secret in &entry.target.secrets {
+            *history.writes.entry(secret).or_default() += u64::from(entry.target.value_modified);
+            if entry.action == CommandKind::Destroy {
+                history.destroyed.insert((secret, entry.detail.as_ref().and_then(|detail| detail.version)));
+            } else if entry.action == CommandKind::Undelete {
+                history.deleted.remove(&secret);
+            } else if is_deletion {
+                history.deleted.insert(secret);
+            }
         }
-        Ok(())
     }
 }
 
-impl Withdrawals {
-    pub(super) fn add_move(
-        &mut self,
-        state: &State,
-        account: AccountId,
-        store: StoreId,
-        change: &AuditChange,
-    ) -> Result<()> {
-        let after = if let Some(AuditValue::Text(name)) = &change.after { Some(name) } else { None };
-        let edit = match after {
-            _ if change.is_of(AuditField::STORE_PROJECT) => {
-                StoreEdit::SetProject(after.map(|name| name.parse()).transpose()?)
+impl History {
+    fn list_losses(&self, state: &State, store: StoreId) -> Result<Vec<Loss>> {
+        let limit = state.version_limit(store)?.min(self.limit.unwrap_or(u64::MAX));
+        let destroyed = self.destroyed.iter().filter(|(_, version)| version.is_none());
+        let mut losses = Vec::from_iter(destroyed.map(|(secret, _)| Loss::Destroyed(*secret)));
+
+        for (secret, record) in list_secrets(state, store)? {
+            let total = record.versions.len() as u64 + self.writes.get(&secret).copied().unwrap_or_default();
+            let is_lost = |(position, version): &(u64, Version)| {
+                position + limit < total || self.destroyed.contains(&(secret, Some(*version)))
+            };
+            let versions = (0..).zip(record.versions.iter().map(|entry| entry.version));
+            let lost = Vec::from_iter(versions.filter(is_lost).map(|(_, version)| version));
+
+            if lost.iter().any(|version| is_in_use(&record, *version)) {
+                losses.push(Loss::Destroyed(secret));
+            } else {
+                losses.extend(lost.into_iter().map(|version| Loss::Version(secret, version)));
+                losses.extend(self.deleted.contains(&secret).then_some(Loss::Deleted(secret)));
             }
-            Some(name) if change.is_of(AuditField::STORE_ENVIRONMENT) => {
-                let name: EnvironmentName = name.parse()?;
-                let secrets = list_secrets(state, store)?.into_iter().map(|(secret, _)| secret);
-                let thinned = secrets.filter(|secret| self.moves.thinned.contains(secret)).collect();
-                self.hold_back(state, account, store, &name, thinned)?;
-                self.moves.seen.insert((store, name.clone()));
-                StoreEdit::SetEnvironment(Some(name))
-            }
-            _ => return Ok(()),
+        }
+        Ok(losses)
+    }
+}
+
+/// A later state does not tell whether a value was lost before the move. So one that is in use stays recoverable.
+fn compare_secrets(state: &State, later: &Propagated, store: StoreId) -> Result<Vec<Loss>> {
+    let mut losses = Vec::new();
+    for (secret, own) in list_secrets(state, store)? {
+        let Some(kept) = later.secret(store, secret)? else {
+            losses.push(Loss::Deleted(secret));
+            continue;
         };
-        self.commands.push(CommandBody::ChangeStore { account, store, edits: vec![edit] });
+        let lost = own.versions.iter().map(|entry| entry.version).filter(|version| kept.version(*version).is_none());
+        let (in_use, old): (Vec<_>, Vec<_>) = lost.partition(|version| is_in_use(&own, *version));
+        losses.extend(old.into_iter().map(|version| Loss::Version(secret, version)));
+        losses.extend(in_use.first().map(|_| Loss::Deleted(secret)));
+    }
+    Ok(losses)
+}
+
+impl Withdrawals {
+    pub(super) fn add_move(&mut self, state: &State, at: (AccountId, StoreId), change: &AuditChange) -> Result<()> {
+        let (account, store) = at;
+        if change.is_of(AuditField::STORE_PROJECT) {
+            let edits = vec![StoreEdit::SetProject(read_text(change).map(str::parse).transpose()?)];
+            self.commands.push(CommandBody::ChangeStore { account, store, edits });
+        } else if let Some(name) = read_text(change).filter(|_| change.is_of(AuditField::STORE_ENVIRONMENT)) {
+            let losses = self.moves.histories.entry(store).or_default().list_losses(state, store)?;
+            self.moves.last.insert(at, (name.parse()?, losses));
+        }
         Ok(())
     }
 
@@ -80,49 +124,50 @@ impl Withdrawals {
         &mut self,
         state: &State,
         later: &Propagated,
-        (account, store): (AccountId, StoreId),
+        at: (AccountId, StoreId),
         place: Place,
     ) -> Result<()> {
-        let own = state.place_of_store(store)?;
-        let mut edits = Vec::new();
-        if place.project != own.project {
-            edits.push(StoreEdit::SetProject(place.project));
-        }
-        if let Some(name) = place.environment.filter(|name| Some(name) != own.environment.as_ref()) {
-            if self.moves.seen.insert((store, name.clone())) {
-                self.hold_back(state, account, store, &name, list_thinned(state, later, store)?)?;
-            }
-            edits.push(StoreEdit::SetEnvironment(Some(name)));
+        let (account, store) = at;
+        if place.project != state.place_of_store(store)?.project {
+            let edits = vec![StoreEdit::SetProject(place.project)];
+            self.commands.push(CommandBody::ChangeStore { account, store, edits });
         }
 
-        let is_empty = edits.is_empty();
-        let body = CommandBody::ChangeStore { account, store, edits };
-        if !is_empty && self.commands.last() != Some(&body) {
-            self.commands.push(body);
+        let known = self.moves.last.get(&at).map(|(name, _)| name.clone());
+        let known = known.or(state.place_of_store(store)?.environment);
+        if let Some(name) = place.environment.filter(|name| Some(name) != known.as_ref()) {
+            self.moves.last.insert(at, (name, compare_secrets(state, later, store)?));
         }
         Ok(())
     }
 
-    /// Deletes `secrets` if their store leaves an environment for `to`.
-    fn hold_back(
-        &mut self,
-        state: &State,
-        account: AccountId,
-        store: StoreId,
-        to: &EnvironmentName,
-        secrets: Vec<SecretId>,
-    ) -> Result<()> {
-        let Some(from) = state.environment_of_store(store)?.filter(|from| from != to) else { return Ok(()) };
-        for &secret in &secrets {
-            let name = Names(state).secret_or_store(store, Some(secret))?.unwrap_or_default();
-            self.secrets_to_check.insert(format!(
-                "{name} is deleted, because it has values of {from} that may never have moved to {to}. If {to} may \
-                 read them, run `cinnabar secret undelete`"
-            ));
+    /// Queues the move of each store to its last environment.
+    pub(super) fn add_last_moves(&mut self, state: &State) -> Result<()> {
+        for ((account, store), (to, losses)) in std::mem::take(&mut self.moves.last) {
+            if let Some(from) = state.environment_of_store(store)?.filter(|from| *from != to && !losses.is_empty()) {
+                let name = Names(state).secret_or_store(store, None)?.unwrap_or_default();
+                self.to_check.insert(format!(
+                    "{name} has moved from {from} to {to}, so the values that it had lost are deleted or destroyed again. \
+                     The admins of {to} can undelete what `cinnabar secret list --deleted` shows"
+                ));
+                self.commands.extend(losses.into_iter().flat_map(|loss| loss.list_commands(account, store)));
+            }
+            let edits = vec![StoreEdit::SetEnvironment(Some(to))];
+            self.commands.push(CommandBody::ChangeStore { account, store, edits });
         }
-        let delete = |secret| CommandBody::DeleteSecrets { account, store, secrets: vec![secret], force: true };
-        self.commands.extend(secrets.into_iter().map(delete));
         Ok(())
+    }
+}
+
+impl Loss {
+    fn list_commands(self, account: AccountId, store: StoreId) -> Vec<CommandBody> {
+        let delete = |secret| CommandBody::DeleteSecrets { account, store, secrets: vec![secret], force: true };
+        let destroy = |secret, version| CommandBody::Destroy { account, store, secret, version };
+        match self {
+            Self::Deleted(secret) => vec![delete(secret)],
+            Self::Destroyed(secret) => vec![delete(secret), destroy(secret, None)],
+            Self::Version(secret, version) => vec![destroy(secret, Some(version))],
+        }
     }
 }
 
@@ -158,14 +203,10 @@ fn list_secrets(state: &State, store: StoreId) -> Result<Vec<(SecretId, SecretRe
     Ok(read_all_pages(|after| state.secrets(store, after, PAGE_MAX)).collect::<Result<_, _>>()?)
 }
 
-/// Lists the secrets of a store that have a version which `later` lacks.
-fn list_thinned(state: &State, later: &Propagated, store: StoreId) -> Result<Vec<SecretId>> {
-    let mut thinned = Vec::new();
-    for (secret, own) in list_secrets(state, store)? {
-        let kept = later.secret(store, secret)?;
-        if !kept.is_some_and(|kept| own.versions.iter().all(|entry| kept.version(entry.version).is_some())) {
-            thinned.push(secret);
-        }
-    }
-    Ok(thinned)
+fn is_in_use(record: &SecretRecord, version: Version) -> bool {
+    record.current == version || record.candidate == Some(version)
+}
+
+fn read_text(change: &AuditChange) -> Option<&str> {
+    if let Some(AuditValue::Text(text)) = &change.after { Some(text) } else { None }
 }

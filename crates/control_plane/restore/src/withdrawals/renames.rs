@@ -24,7 +24,7 @@ pub(super) fn find_later_name(state: &State, later: &Propagated, saved: &Consume
 impl Withdrawals {
     /// Returns `None` for a name that its app has left, because it now means another app.
     pub(super) fn find_saved_name(&self, consumer: &ConsumerRef) -> Option<ConsumerRef> {
-        let saved = self.saved_names.get(consumer).unwrap_or(consumer);
+        let saved = self.saved_names.get(consumer).or_else(|| self.later_names.get(consumer)).unwrap_or(consumer);
         (!self.left_names.contains(consumer)).then(|| saved.clone())
     }
 
@@ -33,29 +33,39 @@ impl Withdrawals {
         let mut changes = entry.changes().iter().filter(|change| change.is_of(AuditField::RENAMED_TO));
         let Some(AuditValue::Text(name)) = changes.find_map(|change| change.after.as_ref()) else { return Ok(()) };
         let new = ConsumerRef { name: name.parse()?, ..old.clone() };
-        let Some(saved) = self.find_saved_name(old) else { return Ok(()) };
+        let Some(saved) = self.find_saved_name(old) else {
+            // The app is newer than the backup.
+            self.left_names.insert(new);
+            return Ok(());
+        };
         if !self.is_forked {
             self.left_names.insert(old.clone());
         }
         self.left_names.remove(&new);
-        self.add_name(state, saved, new)
+        self.note_rename(state, &saved, &new)?;
+        self.saved_names.insert(new, saved);
+        Ok(())
     }
 
     /// Finds the renames that a later state shows, in case the audit log has a gap.
     pub(super) fn add_later_names(&mut self, state: &State, later: &Propagated) -> Result<()> {
         for key in review::list_keys(state, Keyspace::Consumer) {
             if let TypedKey::Consumer { consumer } = key {
-                self.add_name(state, consumer.clone(), find_later_name(state, later, &consumer)?)?;
+                let name = find_later_name(state, later, &consumer)?;
+                self.note_rename(state, &consumer, &name)?;
+                // Earlier entries mean the app that has this name in the backup.
+                if state.consumer(&name)?.is_none() {
+                    self.later_names.insert(name, consumer);
+                }
             }
         }
         Ok(())
     }
 
-    fn add_name(&mut self, state: &State, saved: ConsumerRef, later: ConsumerRef) -> Result<()> {
-        if saved != later && state.consumer(&saved)?.is_some() {
-            let name = Names(state).consumer(&saved)?;
+    fn note_rename(&mut self, state: &State, saved: &ConsumerRef, later: &ConsumerRef) -> Result<()> {
+        if saved != later && state.consumer(saved)?.is_some() {
+            let name = Names(state).consumer(saved)?;
             self.to_check.insert(format!("{name} was renamed to {} after the backup: rename it again", later.name));
-            self.saved_names.insert(later, saved);
         }
         Ok(())
     }

@@ -396,7 +396,7 @@ reasons! {
     428 RoleOutlivesCaller { left: String }: Denied,
         "the role would outlive your own, which expires in {left}";
     429 NeedsLastingAccess { left: String }: Denied,
-        "issuers, rules, control nodes and moves cannot expire, but your own access does in {left}";
+        "what this changes cannot expire, but your own access to it does in {left}";
 
     // The cluster, its nodes and its signers.
     500 ClusterExists: AlreadyExists, "the cluster is already initialised";

@@ -83,8 +83,7 @@ impl State {
         let consumer =
             ConsumerName::new(worker.as_str()).map(|name| ConsumerRef { account, kind: ConsumerKind::Worker, name });
         let app = consumer.ok().map(|consumer| self.app(&consumer)).transpose()?.flatten().map(|app| app.store);
-        let newest = self.newest_worker_version(account, worker)?;
-        let present = newest.and_then(|(_, newest)| newest.content.own_values().next().map(|(_, (store, ..))| store));
+        let present = self.find_present_store(account, worker)?;
         let bound = content.bindings.iter().filter_map(|binding| match binding.target {
             WorkerTarget::Secret { store, .. } => Some(store),
             _ => None,
@@ -96,6 +95,16 @@ impl State {
             return Ok(Err(Reason::WorkerNeedsEnvironment { worker: worker.clone() }));
         }
         self.find_own_store(account, environment)
+    }
+
+    /// The store that has a Worker's own secrets now.
+    pub(crate) fn find_present_store(
+        &self,
+        account: AccountId,
+        worker: &WorkerName,
+    ) -> Result<Option<StoreId>, RecordError> {
+        let newest = self.newest_worker_version(account, worker)?;
+        Ok(newest.and_then(|(_, newest)| newest.content.own_values().next().map(|(_, (store, ..))| store)))
     }
 
     fn find_own_store(

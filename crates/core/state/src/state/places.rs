@@ -68,7 +68,8 @@ impl State {
         let (Some(record), Some(environment)) = (self.store(store)?, self.environment_of_store(store)?) else {
             return Ok(None);
         };
-        if to.environment.as_ref() == Some(&environment) || !self.has_secrets(store) {
+        let has_values = self.has_secrets(store) || self.keys(&Prefix::deleted(store)).next().is_some();
+        if to.environment.as_ref() == Some(&environment) || !has_values {
             return Ok(None);
         }
         let to = to.environment.as_ref().map_or_else(|| "all environments".to_owned(), ToString::to_string);

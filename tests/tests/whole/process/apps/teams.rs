@@ -75,7 +75,15 @@ async fn team_takes_over_no_consumer_worker_or_deleted_app() {
         assert_contains(&team.expect(4, "", taking).await, &["outside your apps"]);
     }
 
+    // The team can undo what it did to the app of its own Worker.
+    cluster.ok(&format!("app create api {place}")).await;
+    for line in ["app delete api --yes", "app delete api --undo", "app rename api old", "app rename old api"] {
+        team.ok(line).await;
+    }
+
     cluster.ok("app delete shop-prod --yes").await;
+    team.ok(&format!("app create container/job {place}")).await;
+    team.expect(4, "", "app rename container/job shop-prod").await;
     team.expect(4, "", &format!("store create shop-prod {place}")).await;
     cluster.ok("app delete shop-prod --undo").await;
 }
@@ -174,6 +182,13 @@ async fn what_an_expiring_role_creates_expires_with_it() {
         &oncall.expect(4, "", "store move shop-prod --environment staging --yes").await,
         &["cannot expire"],
     );
+
+    // So would an app of staging that binds the store of a role which expires.
+    cluster.create_app("own", "KEY=own\n", "--environment staging").await;
+    oncall.ok("consumer unbind own own").await;
+    assert_contains(&oncall.expect(4, "", "consumer bind own --store shop-prod").await, &["cannot expire"]);
+    cluster.ok("store create db --environment prod").await;
+    oncall.ok("consumer bind shop-prod --store db").await;
     cluster.ok(&format!("role revoke oncall deployer@{}/environment=staging", cluster.account)).await;
 
     cluster.ok(&format!("role revoke oncall {role}")).await;

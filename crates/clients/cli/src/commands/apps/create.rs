@@ -202,6 +202,15 @@ impl Creation<'_> {
             self.send(v1::CreateAppWithValuesRequest { dry_run: true, ..self.build_request() }).await?;
         }
 
+        if let Some(to) = self.arguments.place.environment().filter(|_| self.app_exists) {
+            let store = fetch::store(self.client, self.session.store(&self.import.store)?).await?;
+            if !store.environment.is_empty() && store.environment != to {
+                self.session
+                    .out
+                    .warn(&format!("would move {} and its values out of {}", store.name, store.environment));
+            }
+        }
+
         let allowed = self.list_names_to_allow(new);
         if !allowed.is_empty() {
             self.session

@@ -6,8 +6,8 @@ use types::{
 };
 
 use crate::{
-    GrantScope, List, Modifier, NewSecret, Reason, Right,
-    apply::{Identity, Verdict, View, gate, reject},
+    GrantScope, List, Modifier, NewSecret, Prefix, Reason, Right,
+    apply::{Identity, Verdict, View, access::lifetimes, gate, reject},
     key,
     record::SecretSummary,
 };
@@ -22,6 +22,27 @@ pub(crate) fn check_may_bind_to(view: &View<'_>, identity: &Identity, consumer: 
         return Ok(());
     }
     reject(Reason::ConsumerReadsOtherStores { consumer: consumer.clone() })
+}
+
+/// A binding cannot expire. So a role that expires must not bind a store to a consumer that its holder goes on using.
+pub(crate) fn check_binding_ends_with_role(
+    view: &View<'_>,
+    identity: &Identity,
+    consumer: &ConsumerRef,
+    store: StoreId,
+) -> Verdict<()> {
+    lifetimes::check_roles_last(view, identity, |later| {
+        let Err(denial) = gate::permit(view, later, Right::Bind, GrantScope::Store(consumer.account, store)) else {
+            return Ok(());
+        };
+        // Anyone may bind to a consumer without bindings, so only its credentials tell.
+        let credentials = [Prefix::consumer_tokens(consumer), Prefix::read_grants(consumer)];
+        let is_kept = match view.state.list_binding_targets(consumer)?.is_empty() {
+            true => credentials.iter().any(|prefix| view.state.keys(prefix).next().is_some()),
+            false => may_bind_to(view, later, consumer)?,
+        };
+        if is_kept { Err(denial) } else { Ok(()) }
+    })
 }
 
 pub(super) fn may_bind_to(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef) -> Verdict<bool> {

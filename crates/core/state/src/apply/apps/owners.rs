@@ -14,7 +14,7 @@ use crate::{
     CommandBody, Feature, GrantScope, Keyspace, Reason, Rejection, Right, TypedKey,
     apply::{Identity, Verdict, View, gate, reject},
     key,
-    record::{DeletedAppRecord, Place},
+    record::{AppRecord, DeletedAppRecord, Place},
 };
 
 /// Decides on a command that the permission table has denied. `denial` stands unless the caller is an owner.
@@ -22,11 +22,7 @@ pub(crate) fn permit_owner(view: &View<'_>, identity: &Identity, body: &CommandB
     let owner = Owner { view, identity, right: body.kind().right() };
     let is_permitted = match body {
         CommandBody::CreateStoreInPlace { account, name, place, .. } => {
-            let may_create = owner.may_create(*account, name.as_str(), place.clone());
-            if may_create {
-                check_store_name(view, identity, *account, name)?;
-            }
-            may_create
+            owner.may_create(*account, name.as_str(), place.clone())
         }
         CommandBody::CreateApp(new) => {
             let consumer = &new.consumer;
@@ -58,8 +54,18 @@ pub(crate) fn check_may_give_access(view: &View<'_>, identity: &Identity, consum
     reject(Reason::AppReadsOtherStores { consumer: consumer.clone() })
 }
 
-/// Checks that the command has not made somebody else's consumer or Worker a team's app, whichever command it is.
-pub(crate) fn check_new_apps(view: &View<'_>, identity: &Identity) -> Verdict<()> {
+/// Checks that the command has not given a team somebody else's consumer, Worker or deleted app, whichever command it is.
+pub(crate) fn check_new_names(view: &View<'_>, identity: &Identity) -> Verdict<()> {
+    for (key, _) in view.list_writes(Keyspace::StoreName).filter(|(_, record)| record.is_some()) {
+        if let Ok(TypedKey::StoreName { account, name }) = key.decode()
+            && view.supports(Feature::AppOwners)?
+            && gate::permit(view, identity, Right::ManageStores, GrantScope::Account(account)).is_err()
+            && identity.operator().is_some()
+        {
+            check_store_name(view, identity, account, &name)?;
+        }
+    }
+
     for (key, _) in view.list_writes(Keyspace::App) {
         let Ok(TypedKey::App { consumer }) = key.decode() else { continue };
         let Some(app) = view.read(key::App { consumer: consumer.clone() })? else { continue };
@@ -75,17 +81,28 @@ pub(crate) fn check_new_apps(view: &View<'_>, identity: &Identity) -> Verdict<()
             return reject(Reason::NameOfOthers { consumer });
         }
 
-        // The Worker's own secrets would follow the app into its environment.
-        let environment = before.map(|before| view.state.place_of_store(before.store)).transpose()?;
-        if app.environment != environment.and_then(|place| place.environment)
-            && consumer.kind == ConsumerKind::Worker
-            && let Ok(worker) = WorkerName::new(consumer.name.as_str())
-            && view.state.worker(account, &worker)?.is_some()
-        {
+        if moves_worker(view, &consumer, before.as_ref(), &app)? {
             return reject(Reason::NameOfOthers { consumer });
         }
     }
     Ok(())
+}
+
+/// Whether the own secrets of an uploaded Worker would follow `app` into another environment.
+fn moves_worker(view: &View<'_>, consumer: &ConsumerRef, before: Option<&AppRecord>, app: &AppRecord) -> Verdict<bool> {
+    let state = view.state;
+    let Ok(worker) = WorkerName::new(consumer.name.as_str()) else { return Ok(false) };
+    if consumer.kind != ConsumerKind::Worker || state.worker(consumer.account, &worker)?.is_none() {
+        return Ok(false);
+    }
+
+    if let Some(store) = before.map(|before| before.store).or(state.find_present_store(consumer.account, &worker)?) {
+        return Ok(app.environment != state.place_of_store(store)?.environment);
+    }
+    // A team may undo its deletion or rename.
+    let had_name =
+        state.deleted_app(consumer, view.time)?.is_some() || state.follow_rename(consumer.clone())? != *consumer;
+    Ok(app.environment.is_some() && !had_name)
 }
 
 /// Rejects a store that would keep another team's deleted app from being undeleted.

@@ -30,10 +30,8 @@ impl LocalEdge<'_> {
 
         let removed: Vec<_> = list_rules(&known).filter(|rule| is_selected(rule) && rule.names(&patterns)).collect();
         let names = removed.iter().map(Rule::describe).collect::<Vec<_>>().join(", ");
+        let lacks_former_names = view.as_ref().is_none_or(|view| view.consumers.is_empty());
         if removed.is_empty() {
-            if view.as_ref().is_none_or(|view| view.consumers.is_empty()) {
-                self.check_no_former_name(&known).await?;
-            }
             out.say(&format!("{file} has no such rule for {app}"));
         } else if self.access.dry_run {
             out.say(&format!("would remove {app} from {names} in {file}, and reload the edge"));
@@ -45,9 +43,11 @@ impl LocalEdge<'_> {
         }
 
         // Reload even if nothing was removed, because an earlier run may have stopped before it could.
-        if !self.access.dry_run {
-            self.reload().await?;
+        let reloaded = if self.access.dry_run { Ok(()) } else { self.reload().await };
+        if lacks_former_names {
+            self.check_no_former_name(&known).await?;
         }
+        reloaded?;
 
         let wider: Vec<_> =
             list_rules(&known).filter(|rule| is_selected(rule) && rule.covers(&self.consumer)).collect();
@@ -63,7 +63,7 @@ impl LocalEdge<'_> {
     async fn check_no_former_name(&self, known: &EdgeConfig) -> Result<(), Failure> {
         let mut unknown = BTreeSet::new();
         for rule in list_rules(known).filter(|rule| self.selects(rule) && rule.limits().0.is_some()) {
-            for pattern in rule.patterns() {
+            for pattern in rule.patterns().iter().filter(|pattern| **pattern != self.consumer) {
                 if self.query(pattern).await.ok().flatten().is_none_or(|view| view.consumers.is_empty()) {
                     unknown.insert(pattern.to_string());
                 }
@@ -74,7 +74,7 @@ impl LocalEdge<'_> {
         }
 
         let message = format!(
-            "no rule names {}, but this edge cannot tell its former names now. If one of these is such a name, deny \
+            "this edge cannot tell the former names of {} now. If one of these is such a name, deny \
              that: {}",
             self.access.app,
             Vec::from_iter(unknown).join(", ")
