@@ -40,8 +40,8 @@ build_core_tests() {
     local build=(run_cargo test --no-run --locked --message-format json-render-diagnostics)
     local artifact='.*"manifest_path":"([^"]*)/Cargo.toml".*"profile":\{[^}]*"test":true.*"executable":"([^"]*)".*'
     { "${build[@]}" && "${build[@]}" --test isolated; } | sed -nE "s|$artifact|\1\t\2|p" | sort >"$logs/built" &&
-        { grep '/deps/whole-' "$logs/built" && grep '/deps/isolated-' "$logs/built" &&
-            grep -vE '/deps/(whole|isolated)-' "$logs/built"; } >"$logs/binaries"
+        { grep '/out/whole-' "$logs/built" && grep '/out/isolated-' "$logs/built" &&
+            grep -vE '/out/(whole|isolated)-' "$logs/built"; } >"$logs/binaries"
 }
 
 run_test_binaries() {

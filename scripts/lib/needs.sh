@@ -13,6 +13,13 @@ need_rust() {
     need cc "Install a C compiler (Debian and Ubuntu: build-essential; Fedora: gcc): the TLS library has parts in C."
 }
 
+need_node() {
+    need node "Install Node.js 26 from https://nodejs.org."
+    (($(node --print 'parseInt(process.versions.node)') >= 26)) && return
+    echo "$(basename "$0"): Node.js $(node --version) is too old. Install Node.js 26 from https://nodejs.org." >&2
+    exit 1
+}
+
 # Huge pages, which rustc's allocator uses only on request, make a build faster.
 run_cargo() {
     MALLOC_CONF=${MALLOC_CONF:-thp:always} cargo "$@"
@@ -60,7 +67,7 @@ install_debian() {
 use_clients() {
     local clients
     clients=$(target_folder)/clients
-    PATH=$clients/debian/bin:$clients/node/bin:$clients/nextest/bin:$PATH:$clients/keepers/bin
+    PATH=$clients/debian/bin:$clients/nextest/bin:$PATH:$clients/keepers/bin
     export no_proxy=127.0.0.1,localhost,${no_proxy:-${NO_PROXY:-}}
 }
 

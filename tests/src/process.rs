@@ -39,7 +39,7 @@ mod server;
 mod wait;
 mod workload;
 
-pub use binary::binary;
+pub use binary::{binary, profile_dir};
 pub use clients::{CONSUMER, Operator, Reader, STORE, build_write, consumer_ref, new_secret, new_value};
 pub use clock::WallClock;
 pub use cluster::Cluster;

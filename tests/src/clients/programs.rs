@@ -16,7 +16,7 @@ const SLOW_START_TIMEOUT: Duration = TIMEOUT.saturating_mul(4);
 /// The versions of wrangler that `scripts/lib/clients` installs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wrangler {
-    /// The last version that runs with Node 20.
+    /// The oldest version that the manual names.
     Old,
     /// The newest version.
     New,
@@ -222,10 +222,9 @@ pub fn installed(name: &str) -> PathBuf {
     dir
 }
 
-/// Returns `target/clients`. This test runs from `target/PROFILE/deps`.
+/// Returns `target/clients`.
 fn clients_dir() -> PathBuf {
-    let executable = std::env::current_exe().expect("the system knows this test's executable");
-    executable.ancestors().nth(3).expect("a test is in target/PROFILE/deps").join("clients")
+    crate::process::profile_dir().with_file_name("clients")
 }
 
 fn write_executable(file: &Path, script: &str) {

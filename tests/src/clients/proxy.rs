@@ -113,7 +113,7 @@ async fn forward_requests(
 
         request.status = response.status;
         requests.lock().unwrap_or_else(PoisonError::into_inner).push(request);
-        if responses_to_drop.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
+        if responses_to_drop.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
             return Ok(());
         }
 

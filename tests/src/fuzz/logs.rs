@@ -167,7 +167,7 @@ fn repair_log(input: &mut [u8]) {
         let is_marks = &input[name] == b"marks";
         let file = &mut input[content];
         if is_marks {
-            for (index, bytes) in file.chunks_exact_mut(4096).enumerate() {
+            for (index, bytes) in file.as_chunks_mut::<4096>().0.iter_mut().enumerate() {
                 let crc = crc32c::crc32c_append(crc32c::crc32c(&(index as u64).to_le_bytes()), &bytes[..4092]);
                 put_crc(bytes, 4092, crc);
             }

@@ -10,16 +10,19 @@ pub fn binary() -> PathBuf {
         return path.into();
     }
 
-    let executable = std::env::current_exe().expect("the system knows this test's executable");
-    // Tests are in `target/PROFILE/deps`, and other programs in `target/PROFILE`.
-    let dir = executable.parent().expect("the executable's directory");
-    let profile = if dir.ends_with("deps") { dir.parent().expect("the profile's directory") } else { dir };
-
-    let binary = profile.join("cinnabar");
+    let binary = profile_dir().join("cinnabar");
     assert!(
         binary.is_file(),
         "{} is missing: build it with `cargo build -p cinnabar`, then run the test again",
         binary.display()
     );
     binary
+}
+
+/// Returns `target/PROFILE`. Programs are in it, and Cargo puts each test into a directory below its `build`.
+pub fn profile_dir() -> PathBuf {
+    let executable = std::env::current_exe().expect("the system knows this test's executable");
+    let dir = executable.parent().expect("the executable's directory");
+    let profile = if dir.ends_with("out") { dir.ancestors().nth(4) } else { Some(dir) };
+    profile.expect("a test is in target/PROFILE/build/PACKAGE/HASH/out").to_owned()
 }

@@ -134,7 +134,6 @@ pub async fn clients(fleet: &Fleet) -> (Writers, Readers) {
 }
 
 /// Waits for writes to resume, and prints how long `fault` interrupted them. `scripts/drill` shows this output.
-#[expect(clippy::print_stdout, reason = "a drill shows what each fault costs")]
 pub async fn until_writes_resume(writers: &mut Writers, fault: &str) -> Duration {
     writers.until_acknowledged(WRITES).await;
     let pause = writers.take_longest_gap();

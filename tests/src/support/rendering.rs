@@ -71,7 +71,6 @@ impl Machine {
 
 /// Rotates a certificate and key continuously until `on_change` has run `pairs` more times, and checks that it never
 /// saw a mismatched pair.
-#[expect(clippy::print_stdout, reason = "`scripts/drill` shows the figures")]
 pub async fn rotate_pair(pairs: usize) {
     let machine = Machine::start(&[("CERT", "0"), ("KEY", "0")]).await;
     let reload = "on_change = ['sh', '-c', 'cd HERE; crt=$(cat crt); sleep 0.2; echo $crt $(cat key) >>pairs']";

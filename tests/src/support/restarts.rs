@@ -94,7 +94,6 @@ async fn repeat(
     }
 }
 
-#[expect(clippy::print_stdout, reason = "`scripts/drill` shows the figures")]
 pub async fn restart_under_lookups(restarts: u32, rate: u32) {
     let mut cluster = Cluster::prepare(1);
     cluster.configure_edge(1, |config| config.log.filter = "info".to_owned());

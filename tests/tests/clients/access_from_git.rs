@@ -71,7 +71,7 @@ async fn guide_plans_on_a_pull_request_and_applies_on_merge() {
     let (code, _, comment) = repository.run_job("plan", "pull_request", file).await;
     assert!(code == 0 && comment.contains("    It adds a rule or read grant"), "{comment}");
     let (code, output, _) = repository.run_job("apply", "push", file).await;
-    assert!(code == 4 && output.contains("an operator token, not a login"), "{output}");
+    assert!(code == 4 && output.contains("an operator token that never expires"), "{output}");
     assert_eq!(cli.pipe(file.as_bytes(), &["apply", "-f", "-", "--prune"]).await.code, 0);
 
     // A pull request that edits the workflow still gets only its own login.

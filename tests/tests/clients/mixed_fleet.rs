@@ -234,7 +234,6 @@ impl Fixture {
         .await
     }
 
-    #[expect(clippy::print_stdout, reason = "the benchmarks page quotes these times")]
     async fn check_service(&self, service: &Service, rounds: usize) {
         let Service { name, edges, .. } = service;
         for round in 1..=rounds {

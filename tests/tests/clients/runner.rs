@@ -270,7 +270,6 @@ async fn heavy_requests_succeed_during_many_consecutive_deploys() {
     deploy_in_a_row(tests::drill_parameter("CINNABAR_DRILL_DEPLOYS", 50)).await;
 }
 
-#[expect(clippy::print_stdout, reason = "`scripts/drill` shows the figures")]
 async fn deploy_in_a_row(changes: u32) {
     let rounds = changes.div_ceil(2);
     let cluster = TestCluster::new(1).await;

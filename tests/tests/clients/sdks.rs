@@ -13,7 +13,7 @@ use tests::{
 use crate::workers::project;
 
 /// The current Python SDK, and the last release of the previous year.
-const PYTHON: &str = "5.11.0";
+const PYTHON: &str = "5.12.0";
 const PYTHON_OLD: &str = "4.3.1";
 
 /// Creates one secret and prints its id. The SDK retries automatically when it gets no response.

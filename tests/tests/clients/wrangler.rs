@@ -1,4 +1,4 @@
-//! Every wrangler `secrets-store` command, in the latest version and in the last one for Node 20. A rejected command
+//! Every wrangler `secrets-store` command, in the latest version and in the oldest tested one. A rejected command
 //! must explain why.
 //!
 //! wrangler needs seconds of CPU time to start, so keep the number of calls low. The REST tests in `control` cover

@@ -180,7 +180,7 @@ async fn run_through_faults(fleet: &mut Fleet, programs: &Programs, commands: &[
 async fn examples_keep_pairs_together_through_kills_and_restarts() {
     let mut fleet = Fleet::start(3, 1).await;
     let programs = prepare_project(&fleet).await;
-    let rust = std::env::current_exe().unwrap().with_file_name("../examples/*");
+    let rust = tests::process::profile_dir().join("examples/*");
     let commands = [("python", "python3 *.py"), ("node", "node *.mjs"), ("rust", rust.to_str().unwrap())];
     run_through_faults(&mut fleet, &programs, &commands).await;
 }

@@ -521,7 +521,7 @@ mod tests {
             ("key list", "'list'"),
             ("secret fetch", "cinnabar secret --help"),
             ("secret download", "app export"),
-            ("store rename", "cannot be renamed"),
+            ("store rename", "cinnabar app rename"),
         ] {
             let error = rejection(&guess.split(' ').collect::<Vec<_>>());
             assert!(

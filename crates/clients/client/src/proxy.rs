@@ -24,7 +24,7 @@ impl Proxy {
     /// Returns a message that does not quote the input.
     pub fn new(url: &str) -> Result<Self, &'static str> {
         // `Matcher` is the only way to hyper's parser of proxy URLs.
-        let parsed = Matcher::builder().all(url.trim()).build().intercept(&Uri::from_static("http://any"));
+        let parsed = Matcher::builder().all(url.trim()).build_lossy().intercept(&Uri::from_static("http://any"));
         match parsed {
             Some(proxy) if proxy.uri().scheme_str() == Some("http") => {
                 Ok(Self { server: proxy.uri().clone(), authorization: proxy.basic_auth().cloned() })

@@ -1,7 +1,7 @@
 //! A [`Problem`] is an error as shown to the user.
 
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::{ErrorKind, PublicError};
 
 use crate::{
@@ -20,18 +20,12 @@ pub(crate) struct Problem {
     request_id: String,
     /// Extra HTML that offers a way forward, such as a checkbox that overrides the error on retry. It is rendered
     /// inside the form, after the message.
-    offer: Markup,
+    offer: Html,
 }
 
 impl Problem {
     pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self {
-            kind,
-            message: message.into(),
-            field: String::new(),
-            request_id: String::new(),
-            offer: Markup::default(),
-        }
+        Self { kind, message: message.into(), field: String::new(), request_id: String::new(), offer: Html::default() }
     }
 
     pub(crate) fn invalid(field: &str, message: impl Into<String>) -> Self {
@@ -46,7 +40,7 @@ impl Problem {
         Self { message: format!("{sentence} {}", self.message), ..self }
     }
 
-    pub(crate) fn with_offer(self, offer: Markup) -> Self {
+    pub(crate) fn with_offer(self, offer: Html) -> Self {
         Self { offer: html! { (self.offer) (offer) }, ..self }
     }
 
@@ -73,7 +67,7 @@ impl Problem {
         self.kind.retryable() || matches!(self.kind, ErrorKind::DeadlineExceeded | ErrorKind::Internal)
     }
 
-    pub(crate) fn render(&self) -> Markup {
+    pub(crate) fn render(&self) -> Html {
         let is_undecided = self.is_undecided();
         html! {
             div.callout.bad role="alert" data-field=(self.field) data-refused[!is_undecided] {
@@ -121,6 +115,6 @@ impl From<PublicError> for Problem {
 }
 
 /// Carries the user's choice from a review to its confirmation.
-pub(crate) fn keep_leave_outdated(form: &Fields) -> Markup {
+pub(crate) fn keep_leave_outdated(form: &Fields) -> Html {
     html! { @if form.has(LEAVE_OUTDATED) { input type="hidden" name=(LEAVE_OUTDATED) value="yes"; } }
 }

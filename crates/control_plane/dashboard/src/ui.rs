@@ -6,7 +6,7 @@ pub(crate) mod frame;
 pub(crate) mod pager;
 pub(crate) mod value;
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use runtime::RealClock;
 
 const MINUTE_MS: u64 = 60_000;
@@ -33,7 +33,7 @@ impl Tone {
     }
 }
 
-pub(crate) fn icon(name: &str) -> Markup {
+pub(crate) fn icon(name: &str) -> Html {
     let path = match name {
         "Apps" => "M4 4h7v7H4zM13 4h7v7h-7zM4 13h7v7H4zM13 13h7v7h-7z",
         "Secrets" => "M5 11h14v9H5zM8 11V8a4 4 0 0 1 8 0v3M12 14.5v2",
@@ -50,11 +50,11 @@ pub(crate) fn icon(name: &str) -> Markup {
     html! { svg.icon viewBox="0 0 24 24" aria-hidden="true" { path d=(path) {} } }
 }
 
-pub(crate) fn badge(tone: Tone, text: impl Render) -> Markup {
+pub(crate) fn badge(tone: Tone, text: impl ToHtml) -> Html {
     html! { span.badge.(tone.class()) { (text) } }
 }
 
-pub(crate) fn callout(tone: Tone, body: Markup) -> Markup {
+pub(crate) fn callout(tone: Tone, body: Html) -> Html {
     let name = match tone {
         Tone::Good => "check",
         Tone::Plain => "info",
@@ -63,13 +63,13 @@ pub(crate) fn callout(tone: Tone, body: Markup) -> Markup {
     html! { div.callout.(tone.class()) { (icon(name)) div { (body) } } }
 }
 
-pub(crate) fn card(title: &str, actions: Markup, body: Markup) -> Markup {
+pub(crate) fn card(title: &str, actions: Html, body: Html) -> Html {
     html! { section.card { header { h2 { (title) } div.actions { (actions) } } (body) } }
 }
 
 /// Renders a table. A leading `~` marks a column that is hidden on narrow screens; its cells need the class `wide`. An
 /// empty heading marks the column of row buttons.
-pub(crate) fn table(headings: &[&str], rows: Markup) -> Markup {
+pub(crate) fn table(headings: &[&str], rows: Html) -> Html {
     html! {
         table {
             thead {
@@ -91,16 +91,16 @@ pub(crate) fn table(headings: &[&str], rows: Markup) -> Markup {
 }
 
 /// Renders the placeholder for an empty list, with a suggested first step.
-pub(crate) fn empty(title: &str, advice: impl Render, action: Markup) -> Markup {
+pub(crate) fn empty(title: &str, advice: impl ToHtml, action: Html) -> Html {
     html! { div.empty { p.title { (title) } p { (advice) } div.actions { (action) } } }
 }
 
-pub(crate) fn facts(rows: &[(&str, Markup)]) -> Markup {
+pub(crate) fn facts(rows: &[(&str, Html)]) -> Html {
     html! { dl.facts { @for (name, value) in rows { div { dt { (name) } dd { (value) } } } } }
 }
 
 /// Renders a tab bar. Each view is `(label, URL, is_current)`.
-pub(crate) fn tabs(name: &str, views: &[(&str, String, bool)]) -> Markup {
+pub(crate) fn tabs(name: &str, views: &[(&str, String, bool)]) -> Html {
     html! {
         nav.tabs aria-label=(name) {
             @for (label, url, is_current) in views {
@@ -110,24 +110,24 @@ pub(crate) fn tabs(name: &str, views: &[(&str, String, bool)]) -> Markup {
     }
 }
 
-pub(crate) fn copy_button(what: &str) -> Markup {
+pub(crate) fn copy_button(what: &str) -> Html {
     html! { button.small.quiet type="button" data-copy aria-label={ "Copy " (what) } { "Copy" } }
 }
 
 /// Renders the CLI equivalent of a page or form.
-pub(crate) fn command(line: &str) -> Markup {
+pub(crate) fn command(line: &str) -> Html {
     html! { div.command { code { (line) } (copy_button("the command")) } }
 }
 
 /// Renders user-supplied text. Characters that could hide or reorder the surrounding text are escaped.
-pub(crate) fn user_text(text: &str) -> Markup {
+pub(crate) fn user_text(text: &str) -> Html {
     html! {
         bdi { @for (index, line) in text.lines().enumerate() { @if index > 0 { " " } (types::escape_invisible(line)) } }
     }
 }
 
 /// Renders a person's name. The tooltip has the full identity, including the OIDC subject.
-pub(crate) fn principal(name: &str) -> Markup {
+pub(crate) fn principal(name: &str) -> Html {
     html! {
         span title=(types::escape_invisible(name)) {
             (user_text(types::PrincipalName::split_label(name).map_or(name, |(label, _)| label)))
@@ -136,13 +136,13 @@ pub(crate) fn principal(name: &str) -> Markup {
 }
 
 /// Renders text between backticks as `<code>`.
-pub(crate) fn with_code(text: &str) -> Markup {
+pub(crate) fn with_code(text: &str) -> Html {
     html! {
         @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } }
     }
 }
 
-pub(crate) fn chips(names: &[String], if_none: &str) -> Markup {
+pub(crate) fn chips(names: &[String], if_none: &str) -> Html {
     html! {
         span.chips { @for name in names { span.chip { (name) } " " } @if names.is_empty() { span.faint { (if_none) } } }
     }
@@ -172,7 +172,7 @@ pub(crate) fn approximate_duration(millis: u64) -> String {
 }
 
 /// Renders a time relative to now, with the exact time in a tooltip. 0 means never.
-pub(crate) fn when(millis: u64) -> Markup {
+pub(crate) fn when(millis: u64) -> Html {
     let now = RealClock::wall_millis();
     let text = match now.abs_diff(millis) {
         _ if millis == 0 => return html! { span.faint { "never" } },
@@ -186,7 +186,7 @@ pub(crate) fn when(millis: u64) -> Markup {
 }
 
 /// Renders the day on which a secret was read. There is no time of day, because reads are recorded per UTC day.
-pub(crate) fn day_of_read(millis: u64) -> Markup {
+pub(crate) fn day_of_read(millis: u64) -> Html {
     html! {
         @match (RealClock::wall_millis() / DAY_MS).saturating_sub(millis / DAY_MS) {
             _ if millis == 0 => span.faint { "not read" },

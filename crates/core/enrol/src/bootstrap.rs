@@ -11,6 +11,7 @@
 //! The file holds the CA's private key in plaintext. The node deletes the file during its first start, once the
 //! encrypted CA key is in the Raft log.
 
+use std::convert::Infallible;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -50,8 +51,8 @@ pub struct RecoveryKeys {
 
 impl BootstrapData {
     /// Returns the bytes of the file.
-    pub fn encode(&self) -> Result<Zeroizing<Vec<u8>>, postcard::Error> {
-        let body = Zeroizing::new(postcard::to_stdvec(self)?);
+    pub fn encode(&self) -> Result<Zeroizing<Vec<u8>>, postcard::SerializerError<Infallible, Infallible>> {
+        let body = Zeroizing::new(postcard::to_vec(self)?);
         Ok(Zeroizing::new([&MAGIC[..], &[FORMAT], &body].concat()))
     }
 

@@ -47,8 +47,8 @@ impl Peers {
     }
 
     pub(crate) fn encode(&self, path: &Path) -> Result<Vec<u8>, EnrolError> {
-        let corrupt = |error: postcard::Error| EnrolError::Corrupt { path: path.to_owned(), detail: error.to_string() };
-        postcard::to_extend(&self.0, vec![FORMAT]).map_err(corrupt)
+        postcard::serialize_with_flavor(&self.0, vec![FORMAT])
+            .map_err(|error| EnrolError::Corrupt { path: path.to_owned(), detail: error.to_string() })
     }
 
     /// Reads the file. If there is none, the list is empty.

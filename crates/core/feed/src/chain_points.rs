@@ -94,7 +94,8 @@ pub(crate) fn put_chain_points(bytes: &mut impl BufMut, chain_points: &[(Positio
 }
 
 pub(crate) fn read_chain_points(bytes: &[u8]) -> Vec<(Position, Hash)> {
-    bytes.chunks_exact(CHAIN_POINT_BYTES).map(|mut point| (next_position(&mut point), next_hash(&mut point))).collect()
+    let points = bytes.as_chunks::<CHAIN_POINT_BYTES>().0.iter().map(|point| &point[..]);
+    points.map(|mut point| (next_position(&mut point), next_hash(&mut point))).collect()
 }
 
 #[cfg(test)]

@@ -359,7 +359,7 @@ impl Fanout {
     /// Acquires a permit for one more stream. Returns `None` at the subscriber limit.
     pub(crate) fn acquire_permit(&self) -> Option<StreamPermit<'_>> {
         let increment = |open: usize| (open < self.options.subscribers_max).then_some(open + 1);
-        self.streams.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).ok()?;
+        self.streams.try_update(Ordering::Relaxed, Ordering::Relaxed, increment).ok()?;
         metrics::gauge!("cinnabar_feed_subscribers").set(self.subscribers() as f64);
         Some(StreamPermit(self))
     }

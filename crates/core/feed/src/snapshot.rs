@@ -204,7 +204,7 @@ impl SnapshotBuilder {
         if !chunk.proof.len().is_multiple_of(2) {
             return Err(reject("its bucket list is truncated".into()));
         }
-        let listed = chunk.proof.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]]));
+        let listed = chunk.proof.as_chunks().0.iter().copied().map(u16::from_le_bytes);
         let mut buckets: BTreeMap<u16, Vec<Content>> = listed.map(|bucket| (bucket, Vec::new())).collect();
         // Each chunk must contain only new buckets, and at least one. Otherwise a sender could stall the edge forever
         // with useless chunks.

@@ -136,7 +136,7 @@ impl LockedFile {
     }
 
     pub(crate) fn encode(&self) -> Result<Vec<u8>, SealError> {
-        postcard::to_extend(self, [&MAGIC[..], &[FORMAT]].concat())
+        postcard::serialize_with_flavor(self, [&MAGIC[..], &[FORMAT]].concat())
             .map_err(|_| SealError::Defect { operation: "encode the encrypted key file" })
     }
 

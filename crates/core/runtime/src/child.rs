@@ -218,7 +218,7 @@ fn launch(role: Role, parent: u32, words: &[OsString]) -> io::Error {
 }
 
 /// `environment` has the changes to this process's environment.
-fn replace_process(words: &[OsString], environment: &Command, role: Role) -> io::Result<std::convert::Infallible> {
+fn replace_process(words: &[OsString], environment: &Command, role: Role) -> io::Result<!> {
     let program = words.first().ok_or(io::ErrorKind::NotFound)?;
     let path = find_program(program, read_search_path(environment))?;
 
@@ -245,9 +245,9 @@ fn execute_with_sigpipe_ignored(
     path: &Path,
     words: &[OsString],
     variables: &BTreeMap<OsString, OsString>,
-) -> io::Result<std::convert::Infallible> {
+) -> io::Result<!> {
     let to_c = |parts: &[&OsStr]| std::ffi::CString::new(parts.join(OsStr::new("=")).into_encoded_bytes());
     let words = words.iter().map(|word| to_c(&[word])).collect::<Result<Vec<_>, _>>()?;
     let variables = variables.iter().map(|(name, value)| to_c(&[name, value])).collect::<Result<Vec<_>, _>>()?;
-    Ok(nix::unistd::execvpe(&to_c(&[path.as_ref()])?, &words, &variables)?)
+    nix::unistd::execvpe(&to_c(&[path.as_ref()])?, &words, &variables).map_err(io::Error::from)
 }

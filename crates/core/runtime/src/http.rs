@@ -305,7 +305,7 @@ impl Proxy {
         // `Matcher` is used twice with a placeholder URL: to parse the proxy's URL, and to match hosts against
         // `NO_PROXY`.
         let any = "http://any";
-        let server = Matcher::builder().all(read("HTTPS_PROXY")?).build().intercept(&Uri::from_static(any));
+        let server = Matcher::builder().all(read("HTTPS_PROXY")?).build_lossy().intercept(&Uri::from_static(any));
         let server = server.filter(|server| server.uri().scheme_str() == Some("http"));
 
         let exceptions = read("NO_PROXY").unwrap_or_default().replace("*.", ".");
@@ -313,7 +313,7 @@ impl Proxy {
             return None;
         }
 
-        let targets = Matcher::builder().https(any).no(&exceptions).build();
+        let targets = Matcher::builder().https(any).no(&exceptions).build_lossy();
         Some(Arc::new(Self { server, targets }))
     }
 

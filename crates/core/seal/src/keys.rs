@@ -94,20 +94,25 @@ macro_rules! key {
 
 key!(
     /// An in-memory root key. Drop it as soon as the epochs are unwrapped.
-    RootKey);
+    RootKey
+);
 key!(
     /// A key-encryption key: one epoch of one key domain. It wraps DEKs.
-    Kek);
+    Kek
+);
 key!(
     /// A data-encryption key of one account. It never seals a value itself: each value gets a key that is derived from
     /// it.
-    Dek);
+    Dek
+);
 key!(
     /// The single-use key of one backup.
-    BackupKey);
+    BackupKey
+);
 key!(
     /// Encrypts the file that holds a node's private keys. Each keeper wraps it.
-    LockKey);
+    LockKey
+);
 
 pub struct Plaintext(Vec<u8>);
 

@@ -108,16 +108,24 @@ macro_rules! token {
 
 token!(
     /// The token that a person or a pipeline presents to the APIs of the control plane.
-    OperatorToken, OPERATOR);
+    OperatorToken,
+    OPERATOR
+);
 token!(
     /// The token that a service presents to the edge on its machine.
-    ConsumerToken, CONSUMER);
+    ConsumerToken,
+    CONSUMER
+);
 token!(
     /// The code in a link to the dashboard. It starts one session.
-    SignInCode, SIGN_IN);
+    SignInCode,
+    SIGN_IN
+);
 token!(
     /// The token that a browser presents to the dashboard.
-    SessionToken, SESSION);
+    SessionToken,
+    SESSION
+);
 
 impl OperatorToken {
     /// Encrypts a token that was issued to this one's holder, in the layout of a locked file's content. The key cannot
@@ -226,7 +234,7 @@ impl Kind {
 
         let mut text = String::with_capacity(self.text_bytes());
         text.push_str(self.prefix);
-        for block in bytes.chunks_exact(5) {
+        for block in bytes.as_chunks::<5>().0 {
             let bits = Zeroizing::new(block.iter().fold(0u64, |bits, byte| bits << 8 | u64::from(*byte)));
             for index in (0..8).rev() {
                 text.push(char::from(ALPHABET[(*bits >> (5 * index)) as usize & 31]));
@@ -244,7 +252,7 @@ impl Kind {
         }
 
         let mut bytes = Zeroizing::new(Vec::with_capacity(self.payload + CHECKSUM_BYTES));
-        for (block_index, block) in digits.chunks_exact(8).enumerate() {
+        for (block_index, block) in digits.as_chunks::<8>().0.iter().enumerate() {
             let mut bits = Zeroizing::new(0u64);
             for (index, digit) in block.iter().enumerate() {
                 let position = self.prefix.len() + 8 * block_index + index + 1;

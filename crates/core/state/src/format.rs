@@ -2,7 +2,6 @@
 //! [Optional fields](crate::optional) may follow.
 
 use bytes::Bytes;
-use postcard::ser_flavors::Flavor;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::optional::OptionalFields;
@@ -31,30 +30,6 @@ const BUFFER_BYTES: usize = 768;
 const STACK_BYTES: usize = 2560;
 /// Room for the optional fields of most records.
 const TAIL_BYTES: usize = 32;
-
-/// The output buffer for postcard. It replaces postcard's own vector, which is slower because it starts empty and
-/// checks its capacity for every byte.
-struct Buffer(Vec<u8>);
-
-impl Flavor for Buffer {
-    type Output = Vec<u8>;
-
-    #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<Vec<u8>> {
-        Ok(self.0)
-    }
-}
 
 /// Encodes a format byte and a postcard body. The result has no spare capacity, because `Bytes` would need a second
 /// allocation for that.
@@ -86,7 +61,7 @@ pub(crate) fn encode_with_header<T: Serialize>(header: &[u8], value: &T) -> Vec<
 
 pub(crate) fn append<T: Serialize>(buffer: Vec<u8>, value: &T) -> Vec<u8> {
     // Postcard fails here only for sequences of unknown length, and none of our types has one.
-    postcard::serialize_with_flavor(value, Buffer(buffer)).unwrap_or_default()
+    postcard::serialize_with_flavor(value, buffer).unwrap_or_default()
 }
 
 /// Checks the format byte, decodes the body and rejects trailing bytes.

@@ -20,6 +20,8 @@
 
 use types::FeatureLevel;
 
+pub(crate) type DecodeError = postcard::DeserializerError<postcard::UnexpectedEnd, std::convert::Infallible>;
+
 pub(crate) trait OptionalFields {
     /// The highest level among the fields that are set.
     fn level(&self) -> Option<FeatureLevel>;
@@ -28,7 +30,7 @@ pub(crate) trait OptionalFields {
     fn append_to(&self, bytes: Vec<u8>) -> Vec<u8>;
 
     /// Reads the known fields at the start of `bytes`, and returns the rest.
-    fn take_from<'a>(&mut self, bytes: &'a [u8]) -> postcard::Result<&'a [u8]>;
+    fn take_from<'a>(&mut self, bytes: &'a [u8]) -> Result<&'a [u8], DecodeError>;
 }
 
 /// Declares a struct of optional fields. A row reads `1 => comment: Comment, level 11;`.
@@ -69,7 +71,7 @@ macro_rules! optional_fields {
                 bytes
             }
 
-            fn take_from<'a>(&mut self, mut bytes: &'a [u8]) -> postcard::Result<&'a [u8]> {
+            fn take_from<'a>(&mut self, mut bytes: &'a [u8]) -> Result<&'a [u8], $crate::optional::DecodeError> {
                 $($(#[$field_doc])* if let [$tag, rest @ ..] = bytes {
                     let (value, rest) = postcard::take_from_bytes(rest)?;
                     self.$field = Some(value);

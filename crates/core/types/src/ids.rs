@@ -63,41 +63,77 @@ macro_rules! bytes_id {
 
 bytes_id!(
     /// Identifies a cluster permanently. Signed and sealed data includes it, so other clusters reject that data.
-    ClusterId, 16, "a cluster id");
+    ClusterId,
+    16,
+    "a cluster id"
+);
 bytes_id!(
     /// Names an account, which owns stores, consumers and quotas.
-    AccountId, 16, "an account id");
+    AccountId,
+    16,
+    "an account id"
+);
 bytes_id!(
     /// Names a store, unique over all accounts.
-    StoreId, 16, "a store id");
+    StoreId,
+    16,
+    "a store id"
+);
 bytes_id!(
     /// Names a secret, unique over all stores. It is never reused, so a deleted secret's bindings match no new one.
-    SecretId, 16, "a secret id");
+    SecretId,
+    16,
+    "a secret id"
+);
 bytes_id!(
     /// Names one encrypted value. It is random, because encryption needs the id before the value has a version number.
-    ValueId, 16, "a value id");
+    ValueId,
+    16,
+    "a value id"
+);
 bytes_id!(
     /// Names a data-encryption key (DEK) of one account.
-    DekId, 16, "a data key id");
+    DekId,
+    16,
+    "a data key id"
+);
 bytes_id!(
     /// Names the root key that wrapped a KEK epoch.
-    RootKeyId, 16, "a root key id");
+    RootKeyId,
+    16,
+    "a root key id"
+);
 bytes_id!(
     /// Names an API token or a consumer token. Unlike the token itself, this id is public.
-    TokenId, 16, "a token id");
+    TokenId,
+    16,
+    "a token id"
+);
 bytes_id!(
     /// Names a request. A caller sends the same id again with a retry, so that it is not taken for a new request.
-    RequestId, 16, "a request id");
+    RequestId,
+    16,
+    "a request id"
+);
 bytes_id!(
     /// A version of a worker. It is derived from the content, so identical uploads have the same version.
-    WorkerVersionId, 16, "a worker version id");
+    WorkerVersionId,
+    16,
+    "a worker version id"
+);
 bytes_id!(
     /// Names a deployment, which selects the versions of a worker that serve requests.
-    DeploymentId, 16, "a deployment id");
+    DeploymentId,
+    16,
+    "a deployment id"
+);
 bytes_id!(
     /// A SHA-256 hash. The hashed bytes carry a label and lengths, so that hashes of different kinds of data never
     /// match.
-    Hash, 32, "a hash");
+    Hash,
+    32,
+    "a hash"
+);
 
 impl Hash {
     /// The first link of each hash chain names this hash as its predecessor.

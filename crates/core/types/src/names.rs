@@ -6,6 +6,7 @@ use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize, de};
 use smol_str::SmolStr;
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
 
 /// The reason why a text is not a valid name. It leaves out the text, which may be a secret value that was pasted into
 /// the wrong field.
@@ -135,50 +136,117 @@ fn is_dns_label_char(c: char) -> bool {
 
 name!(
     /// The name of a store, unique in its account.
-    StoreName, "a store name", 255, "letters, digits, '-' and '_'", |_, c| is_word_char(c));
+    StoreName,
+    "a store name",
+    255,
+    "letters, digits, '-' and '_'",
+    |_, c| is_word_char(c)
+);
 name!(
     /// The name of a secret, unique in its store. It cannot change.
-    SecretName, "a secret name", 255, "letters, digits, '-' and '_'", |_, c| is_word_char(c));
+    SecretName,
+    "a secret name",
+    255,
+    "letters, digits, '-' and '_'",
+    |_, c| is_word_char(c)
+);
 name!(
     /// The name of a consumer, unique among the account's consumers of the same kind.
-    ConsumerName, "a consumer name", 255, "letters, digits, '-', '_' and '.' (not first)",
-    |index, c| is_word_char(c) || c == '.' && index > 0);
+    ConsumerName,
+    "a consumer name",
+    255,
+    "letters, digits, '-', '_' and '.' (not first)",
+    |index, c| is_word_char(c) || c == '.' && index > 0
+);
 name!(
     /// The name of a project, which groups the apps that run the same program.
-    ProjectName, "a project name", 255, "letters, digits, '-' and '_'", |_, c| is_word_char(c));
+    ProjectName,
+    "a project name",
+    255,
+    "letters, digits, '-' and '_'",
+    |_, c| is_word_char(c)
+);
 name!(
     /// The name of an app's environment, such as `staging`.
-    EnvironmentName, "an environment name", 63, "letters, digits, '-' and '_'", |_, c| is_word_char(c));
+    EnvironmentName,
+    "an environment name",
+    63,
+    "letters, digits, '-' and '_'",
+    |_, c| is_word_char(c)
+);
 name!(
     /// The name of a worker, unique in its account.
-    WorkerName, "a worker name", 200, "letters, digits, '-' and '_'", |_, c| is_word_char(c));
+    WorkerName,
+    "a worker name",
+    200,
+    "letters, digits, '-' and '_'",
+    |_, c| is_word_char(c)
+);
 name!(
     /// The name under which a consumer reads a secret that is bound to it. It is a valid identifier in a program.
-    BindingName, "a binding name", 255, "letters, digits (not first), '_' and '$'",
-    |index, c| c == '_' || c == '$' || c.is_ascii_alphabetic() || index > 0 && c.is_ascii_digit());
+    BindingName,
+    "a binding name",
+    255,
+    "letters, digits (not first), '_' and '$'",
+    |index, c| c == '_' || c == '$' || c.is_ascii_alphabetic() || index > 0 && c.is_ascii_digit()
+);
 name!(
     /// The display name of an account.
-    AccountName, "an account name", 255, "printable characters", |_, c| !c.is_control());
+    AccountName,
+    "an account name",
+    255,
+    "printable characters",
+    |_, c| !c.is_control()
+);
 name!(
     /// The name of an operator, pipeline or node that acts. The audit log shows it.
-    PrincipalName, "a principal name", 255, "printable characters without spaces",
-    |_, c| !c.is_control() && !c.is_whitespace());
+    PrincipalName,
+    "a principal name",
+    255,
+    "printable characters without spaces",
+    |_, c| !c.is_control() && !c.is_whitespace()
+);
 name!(
     /// The display name of a node, such as `edge-1`. The cluster identifies nodes by id.
-    NodeName, "a node name", 63, "lowercase letters, digits and '-'", |_, c| is_dns_label_char(c));
+    NodeName,
+    "a node name",
+    63,
+    "lowercase letters, digits and '-'",
+    |_, c| is_dns_label_char(c)
+);
 name!(
     /// The name of a key domain, a group of stores with separate keys. An edge can decrypt only the values of the
     /// domains whose keys it holds.
-    KeyDomain, "a key domain", 63, "lowercase letters, digits and '-'", |_, c| is_dns_label_char(c));
+    KeyDomain,
+    "a key domain",
+    63,
+    "lowercase letters, digits and '-'",
+    |_, c| is_dns_label_char(c)
+);
 name!(
     /// The name of an OIDC issuer, such as `github`.
-    IssuerName, "an issuer name", 63, "lowercase letters, digits and '-'", |_, c| is_dns_label_char(c));
+    IssuerName,
+    "an issuer name",
+    63,
+    "lowercase letters, digits and '-'",
+    |_, c| is_dns_label_char(c)
+);
 name!(
     /// A name that stands in for the cluster's id in the audiences of JWTs.
-    ClusterName, "a cluster name", 31, "lowercase letters, digits and '-'", |_, c| is_dns_label_char(c));
+    ClusterName,
+    "a cluster name",
+    31,
+    "lowercase letters, digits and '-'",
+    |_, c| is_dns_label_char(c)
+);
 name!(
     /// The name of a rule, unique among the rules of its issuer.
-    RuleName, "a rule name", 63, "lowercase letters, digits and '-'", |_, c| is_dns_label_char(c));
+    RuleName,
+    "a rule name",
+    63,
+    "lowercase letters, digits and '-'",
+    |_, c| is_dns_label_char(c)
+);
 
 impl PrincipalName {
     /// Whether this name denotes a system component in the audit log. An operator with such a name could impersonate
@@ -218,9 +286,9 @@ impl PrincipalName {
 /// Whether the character is visible or a plain space. Control characters, zero-width spaces and bidirectional marks are
 /// not.
 pub fn is_visible(c: char) -> bool {
-    // A non-ASCII character is visible if `escape_debug` leaves it unchanged. The `x` prefix is needed because
-    // `escape_debug` also escapes a combining accent at the start of a string.
-    c.is_ascii_graphic() || c == ' ' || !c.is_ascii() && ['x', c].iter().collect::<String>().escape_debug().count() == 2
+    // `escape_debug` leaves every other visible character unchanged, but escapes accents and vowel signs.
+    let is_mark = || c.general_category_group() == GeneralCategoryGroup::Mark;
+    c.is_ascii_graphic() || c == ' ' || !c.is_ascii() && (c.escape_debug().len() == 1 || is_mark())
 }
 
 impl ConsumerName {
@@ -352,9 +420,9 @@ mod tests {
 
     #[test]
     fn deserialization_validates_names() {
-        let bytes = postcard::to_allocvec("a b").unwrap();
+        let bytes = postcard::to_vec("a b").unwrap();
         assert!(postcard::from_bytes::<SecretName>(&bytes).is_err());
-        let bytes = postcard::to_allocvec("a_b").unwrap();
+        let bytes = postcard::to_vec("a_b").unwrap();
         assert_eq!(postcard::from_bytes::<SecretName>(&bytes).unwrap().as_str(), "a_b");
     }
 

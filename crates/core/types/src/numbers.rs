@@ -37,29 +37,43 @@ macro_rules! number {
 
 number!(
     /// The number of a value within its secret, counted from 1. A number is never reused, not even after a rollback.
-    Version, u64);
+    Version,
+    u64
+);
 number!(
     /// Numbers the change sets that edges replicate within a generation. Each change set adds one, without gaps. 0 is
     /// the empty state.
-    Revision, u64);
+    Revision,
+    u64
+);
 number!(
     /// A counter that rises each time the control plane is restored from a backup. The history of a later generation
     /// replaces that of the one before.
-    Generation, u32);
+    Generation,
+    u32
+);
 number!(
     /// Names one of several chains of change sets. It is always 0 today. Formats already carry it, so that a state can
     /// be split later.
-    ChainId, u32);
+    ChainId,
+    u32
+);
 number!(
     /// The index of an entry in the Raft log.
-    LogIndex, u64);
+    LogIndex,
+    u64
+);
 number!(
     /// The number of a key-encryption key (KEK) within its key domain, counted from 1.
-    KekEpoch, u32);
+    KekEpoch,
+    u32
+);
 number!(
     /// Selects the features and formats that a cluster may use. `apply` depends on this replicated level and never on
     /// the version of a binary.
-    FeatureLevel, u32);
+    FeatureLevel,
+    u32
+);
 
 /// The point that a state has reached. Positions order by generation, then by revision, and are written
 /// `GENERATION.REVISION`.

@@ -81,6 +81,7 @@ mod tests {
     fn invisible_characters_are_escaped() {
         for (text, shown) in [
             ("it's \"so\" \\ äöü € 漢字 e\u{301}", "it's \"so\" \\ äöü € 漢字 e\u{301}"),
+            ("हिन्दी ที่ ❤\u{fe0f}", "हिन्दी ที่ ❤\u{fe0f}"),
             ("first\nGREETING  old\rX\t", "first\\nGREETING  old\\rX\\t"),
             ("\u{1b}[31mred", "\\u{1b}[31mred"),
             ("a\u{200b}b\u{202e}c\u{a0}d\u{2028}e\u{feff}", "a\\u{200b}b\\u{202e}c\\u{a0}d\\u{2028}e\\u{feff}"),

@@ -63,8 +63,8 @@ impl Simulation {
         match fault {
             LastingFault::LeaderDiskHangs => leader.disk.set_hung(true),
             LastingFault::FollowerDiskHangs => follower.disk.set_hung(true),
-            LastingFault::LeaderDiskIsSlow => return slow_down_syncs(std::slice::from_ref(leader)).await,
-            LastingFault::AllDisksAreSlow => return slow_down_syncs(&self.fleet.running()).await,
+            LastingFault::LeaderDiskIsSlow => slow_down_syncs(std::slice::from_ref(leader)).await,
+            LastingFault::AllDisksAreSlow => slow_down_syncs(&self.fleet.running()).await,
             LastingFault::LeaderLosesLargeMessages => self.network.limit_links(LinkLimits::BlackHoleAt(leader.node)),
             LastingFault::AllLinksAreSlow => self.network.limit_links(LinkLimits::BytesPerSecond(BYTES_PER_SECOND_MIN)),
         }

@@ -32,7 +32,6 @@ async fn write_periodically(fleet: &Fleet) {
     assert!(acknowledged > 0);
 }
 
-#[expect(clippy::print_stdout, reason = "the count is compared between releases")]
 async fn assert_no_election(fleet: &Fleet, condition: &str, workload: impl Future<Output = ()>) {
     let before = read_term(fleet).await;
     workload.await;

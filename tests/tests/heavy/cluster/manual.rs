@@ -47,7 +47,6 @@ impl Drill {
 
     /// Prints the procedure's results as a table row, and returns the number of lost writes. Fails the test if a read
     /// failed.
-    #[expect(clippy::print_stdout, reason = "a drill shows what each procedure costs")]
     async fn end_with_losses(self, fleet: &Fleet, writers: &mut Writers) -> u64 {
         writers.until_acknowledged(WRITES).await;
         let acknowledged = writers.acknowledged() - self.acknowledged_before;

@@ -73,7 +73,6 @@ impl Filler {
     }
 }
 
-#[expect(clippy::print_stderr, reason = "the figures show how much room is left")]
 async fn fill_and_recover(value_bytes: usize, batch: usize) {
     let edge = format!("\n[limits]\nindex_bytes_max = \"{}MiB\"\n", 2 * CLUSTER_BYTES / MIB);
     let fleet = Fleet::start_with(1, 1, FleetOptions { edge, direct: true, ..FleetOptions::default() }).await;

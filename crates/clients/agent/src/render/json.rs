@@ -14,7 +14,7 @@ use std::{
 
 use minijinja::{
     Error, ErrorKind, Value,
-    value::{Enumerator, Object, ObjectRepr, ValueKind},
+    value::{Enumerator, Object, ObjectRepr, Serde, ValueKind},
 };
 use parking_lot::Mutex;
 use serde::{Serialize, Serializer, ser::Error as _};
@@ -68,6 +68,7 @@ impl Printer {
                 let original = self.fractions.lock().get(&text).cloned().unwrap_or(Some(text));
                 original.ok_or_else(|| Error::new(REJECTED, NUMBER_IS_AMBIGUOUS))
             }
+            _ if is_collection(value) && value.downcast_object_ref::<Json>().is_none() => self.encode(value, false),
             _ => Ok(value.to_string()),
         }
     }
@@ -101,7 +102,7 @@ impl Printer {
     }
 
     fn convert_scalar(&self, text: &str) -> serde_json::Result<Value> {
-        let value = Value::from_serialize(serde_json::from_str::<serde_json::Value>(text)?);
+        let value = Value::from(Serde(serde_json::from_str::<serde_json::Value>(text)?));
         if !is_fraction(&value) {
             return Ok(value);
         }
@@ -118,14 +119,15 @@ impl Printer {
         Ok(value)
     }
 
-    /// Returns `None` if Jinja's own `tojson` writes the value exactly.
+    /// Returns `None` if Jinja's own `tojson` writes the value exactly, and without spaces that nobody asked for.
     pub(super) fn encode_if_exact(&self, value: &Value, is_indented: bool) -> Option<Result<String, Error>> {
-        if !has_exact_part(value) {
-            return None;
-        }
+        (has_exact_part(value) || is_collection(value) && !is_indented).then(|| self.encode(value, is_indented))
+    }
+
+    fn encode(&self, value: &Value, is_indented: bool) -> Result<String, Error> {
         let encode = if is_indented { serde_json::to_string_pretty } else { serde_json::to_string };
         let encoded = encode(&Exact { value: value.clone(), printer: self });
-        Some(encoded.map_err(|_| Error::new(REJECTED, "the value cannot be written as JSON")))
+        encoded.map_err(|_| Error::new(REJECTED, "the value cannot be written as JSON"))
     }
 }
 
@@ -185,6 +187,10 @@ impl Object for Json {
 
 pub(super) fn is_null(value: &Value) -> bool {
     value.is_none() || value.downcast_object_ref::<Json>().is_some_and(|json| matches!(json.content, Content::Null(_)))
+}
+
+fn is_collection(value: &Value) -> bool {
+    matches!(value.kind(), ValueKind::Seq | ValueKind::Iterable | ValueKind::Map)
 }
 
 fn is_fraction(value: &Value) -> bool {

@@ -14,7 +14,7 @@ use std::{
 };
 
 use cli_core::Failure;
-use minijinja::{AutoEscape, Environment, ErrorKind, UndefinedBehavior};
+use minijinja::{AutoEscape, Environment, ErrorKind, UndefinedBehavior, syntax::SyntaxConfig};
 use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
@@ -77,7 +77,7 @@ pub(super) fn fill(
         let mut environment = Environment::new();
         environment.set_undefined_behavior(UndefinedBehavior::Strict);
         environment.set_auto_escape_callback(|_| AutoEscape::None);
-        environment.set_keep_trailing_newline(true);
+        environment.set_syntax(SyntaxConfig::builder().keep_trailing_newline(true).build()?);
         environment.set_fuel(Some(STEPS_MAX));
         filters::add_all(&mut environment, printer);
 
@@ -171,6 +171,13 @@ mod tests {
             Err(ContentError::Value(failure)) => format!("value: {failure}"),
         };
         (text, wanted.into_iter().map(|secret| secret.name).collect())
+    }
+
+    #[test]
+    fn list_of_a_template_is_printed_as_json() {
+        for source in ["{{ 'a,b' | split(',') }}", "{{ ['a', 'b'] }}", "{{ ['a', 'b'] | tojson }}"] {
+            assert_eq!(fill_with(source, &Values::new()).0, r#"["a","b"]"#, "{source}");
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::{ffi::OsStr, io, io::Write};
 
 use cli_core::Output;
+use futures::future::OptionFuture;
 use rustix::process::{Signal, WaitStatus};
 
 use super::{
@@ -45,7 +46,7 @@ pub(super) async fn run(out: Output) -> io::Result<WaitStatus> {
             exited = tree.advance(true) => if let Some(status) = exited {
                 return Ok(status);
             },
-            Some(never) = async { Some(proxy.as_ref()?.forward(out).await) } => match never {},
+            Some(never) = OptionFuture::from(proxy.as_ref().map(|proxy| proxy.forward(out))) => never,
         }
     }
 }

@@ -140,7 +140,7 @@ impl From<EncodedOverview> for Overview {
 
 pub(crate) fn encode_forward<T: Serialize>(value: &T) -> Bytes {
     // Serialization into a growing vector fails only for sequences of unknown length, and none of these types has one.
-    postcard::to_extend(value, vec![format::FORMAT]).map(Bytes::from).unwrap_or_default()
+    postcard::serialize_with_flavor(value, vec![format::FORMAT]).map(Bytes::from).unwrap_or_default()
 }
 
 pub(crate) fn decode_forward<T: DeserializeOwned>(form: &'static str, bytes: Bytes) -> Result<T, FormatError> {

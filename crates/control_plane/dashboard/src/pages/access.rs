@@ -1,7 +1,7 @@
 //! Access reviews of a store, a service or a person, and offboarding.
 
 use display::access::{PROVIDER_NOTE, RELATIONS, describe_entry, describe_incomplete, list_review_notes, sort_entries};
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::v1::{self, list_access_request::Target};
 
 use super::{
@@ -66,7 +66,7 @@ pub(crate) async fn review_person(request: &PageRequest) -> PageResult {
     })
 }
 
-fn render_offboard_dialog(request: &PageRequest, name: &str) -> Markup {
+fn render_offboard_dialog(request: &PageRequest, name: &str) -> Html {
     let command = "cinnabar access offboard {person}[{revoke_created=yes} --revoke-created]";
     let form = Form::from_template(request.url("/people/offboard"), command).with("person", name);
     let revoke = "Also revoke the credentials that they created. Services that use one lose access.";
@@ -116,7 +116,7 @@ fn group_by_relation(review: &v1::ListAccessReply) -> impl Iterator<Item = (&'st
         .filter(|(_, entries)| !entries.is_empty())
 }
 
-fn render_review(request: &PageRequest, review: &v1::ListAccessReply) -> Markup {
+fn render_review(request: &PageRequest, review: &v1::ListAccessReply) -> Html {
     html! {
         div.card {
             @if review.entries.is_empty() {
@@ -130,7 +130,7 @@ fn render_review(request: &PageRequest, review: &v1::ListAccessReply) -> Markup 
     }
 }
 
-pub(super) fn render_table(entries: &[v1::AccessEntry]) -> Markup {
+pub(super) fn render_table(entries: &[v1::AccessEntry]) -> Html {
     let rows = html! {
         @for entry in entries {
             @let cells = describe_entry(entry);
@@ -148,7 +148,7 @@ pub(super) fn render_table(entries: &[v1::AccessEntry]) -> Markup {
     ui::table(&["Name", "Access to values", "~Created by", "~Last used"], rows)
 }
 
-fn render_notes(stores_label: &str, review: &v1::ListAccessReply) -> Markup {
+fn render_notes(stores_label: &str, review: &v1::ListAccessReply) -> Html {
     let notes = html! {
         @if !review.stores.is_empty() { p { (stores_label) ": " (ui::user_text(&review.stores.join(", "))) } }
         @for note in list_review_notes(review) { p { (ui::with_code(&note)) } }

@@ -8,7 +8,7 @@ pub(crate) mod overview;
 mod review;
 mod values;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 pub(super) use wire::internal::find_apps_request::By;
 use wire::{internal::FindAppsRequest, v1};
 
@@ -40,7 +40,7 @@ fn shows_history(request: &PageRequest) -> bool {
     request.query.text("view") == "history"
 }
 
-fn render_views(request: &PageRequest) -> Markup {
+fn render_views(request: &PageRequest) -> Html {
     let is_history = shows_history(request);
     let views = [
         ("Variables", make_url(request, ""), !is_history),
@@ -55,7 +55,7 @@ pub(super) async fn find_url(request: &PageRequest, by: By) -> Option<String> {
     find(request, by).await.ok()?.first().map(|app| url_of(request, app))
 }
 
-pub(super) async fn link_matching(request: &PageRequest, by: By) -> Markup {
+pub(super) async fn link_matching(request: &PageRequest, by: By) -> Html {
     html! { @if let Some(url) = find_url(request, by).await { a.button href=(url) { "Open app" } } }
 }
 
@@ -78,7 +78,7 @@ fn begin_page(request: &PageRequest, title: impl Into<String>) -> Page<'_> {
     Page::new(request, Section::Apps, title).breadcrumb("Apps", request.account_url("/apps"))
 }
 
-pub(super) fn render_label_fields(project: &str, environment: &str) -> Markup {
+pub(super) fn render_label_fields(project: &str, environment: &str) -> Html {
     html! {
         div.pair {
             (input("Project", "project").value(project).placeholder("shop").hint("Optional. Roles can name it."))
@@ -88,7 +88,7 @@ pub(super) fn render_label_fields(project: &str, environment: &str) -> Markup {
     }
 }
 
-fn render_status(status: v1::VariableStatus) -> Markup {
+fn render_status(status: v1::VariableStatus) -> Html {
     let tone = match status {
         v1::VariableStatus::Passed => Tone::Good,
         v1::VariableStatus::Conflict => Tone::Bad,

@@ -4,7 +4,7 @@ use audit_file::{AuditEntryLine, AuditLine};
 use axum::{BoxError, body::Body, response::IntoResponse};
 use display::audit::{describe_caller, describe_target, find_shared_names, parse_past_time};
 use http::header;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Streaming;
 use wire::{v1, v1::export_audit_reply::Part};
 
@@ -156,7 +156,7 @@ fn describe_command(request: &PageRequest) -> String {
     command
 }
 
-fn render_entries(request: &PageRequest, page: v1::ListAuditReply) -> Markup {
+fn render_entries(request: &PageRequest, page: v1::ListAuditReply) -> Html {
     let times: Vec<_> = page.entries.iter().map(|entry| entry.time_ms).collect();
     let entries: Vec<_> = page.entries.into_iter().map(AuditEntryLine::from).collect();
     let shared = find_shared_names(&entries);

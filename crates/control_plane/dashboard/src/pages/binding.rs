@@ -1,6 +1,6 @@
 //! The form that adds a binding to a consumer or a deployed worker. It takes an existing secret, or creates one first.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use types::{BindingName, ConsumerKind, Scope};
 use wire::{
     ErrorKind, v1,
@@ -37,7 +37,7 @@ fn find_scope(request: &PageRequest) -> &'static str {
     Scope::of_kind(request.params.text("kind").parse().unwrap_or(ConsumerKind::Worker)).name()
 }
 
-pub(super) fn render_add_button(request: &PageRequest, is_allowed: bool) -> Markup {
+pub(super) fn render_add_button(request: &PageRequest, is_allowed: bool) -> Html {
     html! {
         @if is_allowed {
             a.button.small.primary href=(make_url(request, "/bind")) { "Add" }
@@ -132,7 +132,7 @@ pub(crate) async fn show_choices(request: &PageRequest) -> PageResult {
     show_part(render_choices(request, &query.text("store"), &query.text("search"), &query.text("scope")).await?)
 }
 
-async fn render_choices(request: &PageRequest, store: &str, search: &str, scope: &str) -> Result<Markup, Problem> {
+async fn render_choices(request: &PageRequest, store: &str, search: &str, scope: &str) -> Result<Html, Problem> {
     let store = Some(v1::StoreRef { account: request.account_id(), store: store.to_owned() });
     let filter = Some(v1::SecretFilter { search: search.to_owned(), unused_for_ms: None });
     let (found, exact) = futures::try_join!(

@@ -1,7 +1,7 @@
 //! Compares stores side by side. The page shows only whether each store has a secret, because even showing that two
 //! values are equal would leak information.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::v1;
 
 use super::{selection, stores, variables};
@@ -57,7 +57,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     })
 }
 
-async fn render_names(request: &PageRequest, stores: &[String], only_missing: bool) -> Result<Markup, Problem> {
+async fn render_names(request: &PageRequest, stores: &[String], only_missing: bool) -> Result<Html, Problem> {
     let account = request.account_id();
     let skip = request.row_offset();
     let message = v1::CompareManyStoresRequest { account, stores: stores.to_vec(), only_missing, skip, take: ROWS };
@@ -112,7 +112,7 @@ async fn render_names(request: &PageRequest, stores: &[String], only_missing: bo
     Ok(if offers_copy { form.wrap(&html! { (bar) (table) }) } else { table })
 }
 
-fn render_cell(request: &PageRequest, store: &str, name: &str, is_set: bool, value: Option<&Vec<u8>>) -> Markup {
+fn render_cell(request: &PageRequest, store: &str, name: &str, is_set: bool, value: Option<&Vec<u8>>) -> Html {
     let create = if request.may_within::<v1::WriteSecretsRequest>() {
         Some(request.account_url(&format!("/stores/{}/new?name={name}", encode(store))))
     } else {

@@ -1,7 +1,7 @@
 //! The page of a consumer: its bindings and its tokens.
 
 use display::access::{describe_creator, describe_last_use};
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::v1;
 
 use super::services::{begin_page, make_url, refer_to_consumer};
@@ -69,7 +69,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     )
 }
 
-pub(super) fn render_commands(request: &PageRequest, name: &str) -> Markup {
+pub(super) fn render_commands(request: &PageRequest, name: &str) -> Html {
     html! {
         div.fields {
             p {
@@ -81,7 +81,7 @@ pub(super) fn render_commands(request: &PageRequest, name: &str) -> Markup {
     }
 }
 
-fn render_bindings(request: &PageRequest, reply: &v1::ListBindingsReply) -> Markup {
+fn render_bindings(request: &PageRequest, reply: &v1::ListBindingsReply) -> Html {
     if reply.bindings.is_empty() {
         return ui::empty("No bindings yet", "Add one to give this service a secret under a variable name.", html! {});
     }
@@ -128,7 +128,7 @@ fn render_bindings(request: &PageRequest, reply: &v1::ListBindingsReply) -> Mark
     }
 }
 
-fn render_new_token(request: &PageRequest) -> Markup {
+fn render_new_token(request: &PageRequest) -> Html {
     let form = Form::in_account(
         request,
         make_url(request, "/tokens"),
@@ -148,7 +148,7 @@ fn render_new_token(request: &PageRequest) -> Markup {
     }
 }
 
-fn render_tokens(request: &PageRequest, tokens: &[v1::ConsumerToken]) -> Markup {
+fn render_tokens(request: &PageRequest, tokens: &[v1::ConsumerToken]) -> Html {
     if tokens.is_empty() {
         return ui::empty(
             "No tokens",

@@ -1,6 +1,6 @@
 //! Deleting and restoring a secret, and destroying it or one of its versions.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::v1;
 
 use super::secret::render_usage;
@@ -49,7 +49,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     page.show(form.card(fields, html! { button.danger { "Delete" } }, &request.secret_url("")))
 }
 
-pub(super) fn describe_retention(preview: &v1::PreviewDeleteReply) -> Markup {
+pub(super) fn describe_retention(preview: &v1::PreviewDeleteReply) -> Html {
     html! {
         p {
             @if preview.kept == preview.secrets {

@@ -7,7 +7,7 @@ use display::{
     remedies::find_remedy,
     tree::{self, Branch},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use runtime::RealClock;
 use wire::v1::{self, NodeRole};
 
@@ -31,9 +31,9 @@ const CASES_SHOWN: usize = 5;
 /// The page reports a control node as silent after this long without contact. The timeout is many heartbeats long.
 const SILENCE_TIMEOUT_MS: u64 = 10_000;
 
-fn tabbed_page(request: &PageRequest, is_keys: bool) -> (Page<'_>, Markup) {
+fn tabbed_page(request: &PageRequest, is_keys: bool) -> (Page<'_>, Html) {
     let views = [("Nodes", request.url("/fleet"), !is_keys), ("Keys", request.url("/fleet/keys"), is_keys)];
-    let tabs = if request.may::<v1::KeyStatusRequest>() { ui::tabs("Fleet", &views) } else { Markup::default() };
+    let tabs = if request.may::<v1::KeyStatusRequest>() { ui::tabs("Fleet", &views) } else { Html::default() };
     (Page::new(request, Section::Fleet, "Fleet"), tabs)
 }
 
@@ -158,7 +158,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     })
 }
 
-fn render_summary(diagnosis: &v1::DiagnoseReply) -> Markup {
+fn render_summary(diagnosis: &v1::DiagnoseReply) -> Html {
     let summary = diagnosis.summary.clone().unwrap_or_default();
     let faults = diagnosis.findings.iter().filter(|finding| finding.fault).count() as u64;
     let warnings = ui::count(diagnosis.findings.len() as u64 - faults, "warning");
@@ -205,7 +205,7 @@ fn render_summary(diagnosis: &v1::DiagnoseReply) -> Markup {
 }
 
 /// Shows one tile for each edge, which turns green when the newest change reaches it.
-fn render_wall(nodes: &[v1::FleetNode], newest: Option<v1::Position>) -> Markup {
+fn render_wall(nodes: &[v1::FleetNode], newest: Option<v1::Position>) -> Html {
     let edges: Vec<_> = nodes.iter().filter(|node| node.role() == NodeRole::Edge).collect();
     if edges.is_empty() {
         let advice = ui::with_code(
@@ -252,7 +252,7 @@ fn render_wall(nodes: &[v1::FleetNode], newest: Option<v1::Position>) -> Markup 
 
 /// Renders the upstream nodes as a tree, each linked to the list of its downstream nodes. Renders nothing if the fleet
 /// has no relays.
-fn render_tree(request: &PageRequest, branches: &[Branch<'_>]) -> Markup {
+fn render_tree(request: &PageRequest, branches: &[Branch<'_>]) -> Html {
     let feeders: Vec<_> = branches.iter().filter(|branch| branch.feeds()).collect();
     if feeders.iter().all(|branch| branch.node.role() == NodeRole::Control) {
         return html! {};
@@ -287,7 +287,7 @@ fn render_tree(request: &PageRequest, branches: &[Branch<'_>]) -> Markup {
     ui::card("Tree", html! { span.faint { code { "cinnabar status --tree" } } }, table)
 }
 
-fn render_findings(diagnosis: &v1::DiagnoseReply) -> Markup {
+fn render_findings(diagnosis: &v1::DiagnoseReply) -> Html {
     let list = html! {
         @for finding in &diagnosis.findings {
             @let only_node = if let [case] = &finding.cases[..] { case.node.as_str() } else { "NODE" };
@@ -374,7 +374,7 @@ pub(crate) async fn show_keys(request: &PageRequest) -> PageResult {
     })
 }
 
-fn render_job_progress(what: &str, done: u64, all: u64, noun: &str) -> Markup {
+fn render_job_progress(what: &str, done: u64, all: u64, noun: &str) -> Html {
     html! {
         div.hero {
             p.name { (what) }
@@ -386,7 +386,7 @@ fn render_job_progress(what: &str, done: u64, all: u64, noun: &str) -> Markup {
     }
 }
 
-fn render_keepers(keepers: &v1::KeeperOverview) -> Markup {
+fn render_keepers(keepers: &v1::KeeperOverview) -> Html {
     let rows = html! {
         @for node in &keepers.nodes {
             tr {
@@ -407,7 +407,7 @@ fn render_keepers(keepers: &v1::KeeperOverview) -> Markup {
     }
 }
 
-fn render_keeper_status(node: &v1::NodeKeepers) -> Markup {
+fn render_keeper_status(node: &v1::NodeKeepers) -> Html {
     if !node.reported {
         ui::badge(Tone::Plain, "No report")
     } else if !node.problem.is_empty() {

@@ -6,7 +6,7 @@ mod plan;
 use std::collections::BTreeMap;
 
 use import_file::{Entry, FileForm, ParseError, ReadOptions, References, locked};
-use maud::{Markup, html};
+use maud::{Html, html};
 use types::variables::{NameRisk, name_variable};
 use wire::{ErrorKind, v1};
 
@@ -62,7 +62,7 @@ pub(super) struct Destination {
     pub(super) creates_app: bool,
 }
 
-pub(super) fn render_fields(offers_update: bool) -> Markup {
+pub(super) fn render_fields(offers_update: bool) -> Html {
     let tabs = [
         ("text", "Paste", masked_text("Lines to import", "NAME=value", false)),
         ("file", "File", file("File to import", "A .env, .dev.vars or JSON file.")),
@@ -116,7 +116,7 @@ pub(crate) async fn send(request: &PageRequest) -> PageResult {
     preview(request, Destination { store: Some(request.store()), creates_app: false }, &entries, footer).await
 }
 
-pub(super) fn render_confirm(label: &str) -> Markup {
+pub(super) fn render_confirm(label: &str) -> Html {
     html! { div { button.primary type="button" data-confirm name="confirm" value="yes" { (label) } } }
 }
 
@@ -143,7 +143,7 @@ pub(super) fn parse(request: &PageRequest) -> Result<Vec<Entry>, Problem> {
     Ok(entries)
 }
 
-fn render_errors(errors: &[ParseError]) -> Markup {
+fn render_errors(errors: &[ParseError]) -> Html {
     html! {
         ul {
             @for ParseError { line, what } in errors.iter().take(ERRORS_SHOWN) {
@@ -162,7 +162,7 @@ fn replaces_existing(request: &PageRequest, entry: &Entry) -> bool {
 }
 
 /// Says whether `exec` passes a new secret whose name changes how programs run.
-fn render_risk(name: &str, creates_app: bool) -> Markup {
+fn render_risk(name: &str, creates_app: bool) -> Html {
     html! {
         @match NameRisk::of(&name_variable(name)) {
             None => {}
@@ -179,7 +179,7 @@ pub(super) async fn preview(
     request: &PageRequest,
     destination: Destination,
     entries: &[Entry],
-    footer: impl FnOnce(usize) -> Markup,
+    footer: impl FnOnce(usize) -> Html,
 ) -> PageResult {
     let Destination { store, creates_app } = destination;
     let names = entries.iter().map(|entry| entry.name.clone()).collect();

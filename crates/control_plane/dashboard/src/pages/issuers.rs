@@ -1,7 +1,7 @@
 //! Issuers and their rules.
 
 use display::issuers::{describe_keys, describe_result, format_claims, name_rule, read_claim};
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::{v1, v1::rule::Gives};
 
 use super::{
@@ -51,7 +51,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     })
 }
 
-fn render_issuers(request: &PageRequest, issuers: &[v1::Issuer]) -> Markup {
+fn render_issuers(request: &PageRequest, issuers: &[v1::Issuer]) -> Html {
     if issuers.is_empty() {
         return ui::empty(
             "No issuers yet",
@@ -84,7 +84,7 @@ fn render_issuers(request: &PageRequest, issuers: &[v1::Issuer]) -> Markup {
     ui::table(&["Issuer", "~Preset", "~Keys", ""], rows)
 }
 
-fn render_rules(request: &PageRequest, reply: &v1::ListRulesReply) -> Markup {
+fn render_rules(request: &PageRequest, reply: &v1::ListRulesReply) -> Html {
     if reply.rules.is_empty() {
         return ui::empty("No rules yet", "A JWT has no access until a rule matches it.", html! {});
     }
@@ -118,7 +118,7 @@ fn render_rules(request: &PageRequest, reply: &v1::ListRulesReply) -> Markup {
     html! { (ui::table(&["Rule", "Gives", "~Logins", ""], rows)) (ui::pager::by_token(request, &reply.next_page)) }
 }
 
-fn render_new_issuer(request: &PageRequest) -> Markup {
+fn render_new_issuer(request: &PageRequest) -> Html {
     let fetched = html! {
         div.pair {
             (input("Client id", "client_id").hint("Enables SSO."))
@@ -147,7 +147,7 @@ fn render_new_issuer(request: &PageRequest) -> Markup {
     }
 }
 
-fn render_client_fields(redirect_uri: &str) -> Markup {
+fn render_client_fields(redirect_uri: &str) -> Html {
     html! {
         div.pair {
             (input("Client secret", "client_secret").kind("password").hint("If empty, a stored secret is kept."))
@@ -158,7 +158,7 @@ fn render_client_fields(redirect_uri: &str) -> Markup {
     }
 }
 
-fn render_edit(request: &PageRequest, issuer: &v1::Issuer) -> Markup {
+fn render_edit(request: &PageRequest, issuer: &v1::Issuer) -> Html {
     let matching = if issuer.all_rules { "all" } else { "first" };
     let userinfo = if issuer.userinfo { "on" } else { "off" };
     let fields = html! {
@@ -205,7 +205,7 @@ pub(crate) async fn edit(request: &PageRequest) -> PageResult {
     finish(&request.url("/issuers"), "saved", None)
 }
 
-fn render_new_rule(request: &PageRequest, issuers: &[v1::Issuer], accounts: &[v1::Account]) -> Markup {
+fn render_new_rule(request: &PageRequest, issuers: &[v1::Issuer], accounts: &[v1::Account]) -> Html {
     let login = html! {
         div.pair { (input("Member", "member")) (select_account(request, "Belongs to", "home", accounts, "")) }
         (input("Login lifetime", "lifetime").hint("The default is 15 minutes, or 8 hours for SSO."))
@@ -248,7 +248,7 @@ fn render_new_rule(request: &PageRequest, issuers: &[v1::Issuer], accounts: &[v1
     }
 }
 
-fn render_test(request: &PageRequest) -> Markup {
+fn render_test(request: &PageRequest) -> Html {
     let token = html! {
         (input("Token", "token")
             .kind("password")

@@ -3,7 +3,7 @@
 //! Server-sent events would keep one connection open per tab. Browsers allow only six connections per host, so the
 //! seventh tab would hang.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use types::{Position, join_first, join_first_of};
 use wire::{ErrorKind, v1};
 
@@ -31,7 +31,7 @@ pub(crate) async fn describe(
     position: Position,
     store: Option<v1::StoreRef>,
     deadline_ms: u64,
-) -> Result<Markup, Problem> {
+) -> Result<Html, Problem> {
     let message = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store: store.clone() };
     let reply = match request.api.call(message.clone()).await {
         Err(error) if error.kind == ErrorKind::NotLive => {

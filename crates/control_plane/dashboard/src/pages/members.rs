@@ -1,6 +1,6 @@
 //! Members and their roles.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::{ErrorKind, v1};
 
 use super::accounts;
@@ -28,7 +28,7 @@ const ROLES: [(&str, &str); 9] = [
 ];
 
 /// Returns the page and tab bar shared by the Access section.
-pub(crate) fn tabbed_page<'a>(request: &'a PageRequest, current: &str) -> (Page<'a>, Markup) {
+pub(crate) fn tabbed_page<'a>(request: &'a PageRequest, current: &str) -> (Page<'a>, Html) {
     let quota = if request.account.is_some() { request.account_url("/quota") } else { request.url("/quota") };
     let views = [
         ("Members", request.url("/members"), request.may_anywhere::<v1::ListMembersRequest>()),
@@ -67,7 +67,7 @@ pub(crate) fn select_account(
     name: &str,
     accounts: &[v1::Account],
     chosen: &str,
-) -> Markup {
+) -> Html {
     let cluster = request.who.all_accounts.then_some(("", "The whole cluster"));
     select(
         label,
@@ -77,7 +77,7 @@ pub(crate) fn select_account(
     )
 }
 
-pub(crate) fn role_fields(request: &PageRequest, accounts: &[v1::Account]) -> Markup {
+pub(crate) fn role_fields(request: &PageRequest, accounts: &[v1::Account]) -> Html {
     let default_account = accounts
         .iter()
         .find(|account| account.id == request.last_account)
@@ -143,7 +143,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     })
 }
 
-fn render_rows(request: &PageRequest, members: &[v1::RoleMember]) -> Markup {
+fn render_rows(request: &PageRequest, members: &[v1::RoleMember]) -> Html {
     let form = |member: &v1::RoleMember, action: &str, role: &str| {
         Form::new(request.url(action), describe_command(member, "revoke", role))
             .with("home", &member.account_id)
@@ -198,7 +198,7 @@ fn render_rows(request: &PageRequest, members: &[v1::RoleMember]) -> Markup {
     }
 }
 
-fn render_grant_dialog(request: &PageRequest, accounts: &[v1::Account]) -> Markup {
+fn render_grant_dialog(request: &PageRequest, accounts: &[v1::Account]) -> Html {
     html! {
         @if request.may::<v1::GrantRoleRequest>() && request.sees_whole_account() {
             @let fields = html! {

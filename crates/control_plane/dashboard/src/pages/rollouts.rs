@@ -1,7 +1,7 @@
 //! The list of an account's rollouts, and the rollout card with its controls on a secret's page.
 
 use display::rollouts::{describe_edges, describe_plan, describe_stage, describe_untried, name_secrets, name_state};
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::{
     ErrorKind,
     v1::{self, RolloutAction, RolloutState},
@@ -60,10 +60,10 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
 }
 
 /// Renders the newest rollout, if any, of the secret named in the URL.
-pub(crate) async fn render_card(request: &PageRequest, secret_id: &str) -> Result<Markup, Problem> {
+pub(crate) async fn render_card(request: &PageRequest, secret_id: &str) -> Result<Html, Problem> {
     let rollout = match request.api.call(v1::ShowRolloutRequest { secret: Some(request.secret()), id: None }).await {
         Ok(rollout) => rollout,
-        Err(error) if error.kind == ErrorKind::NotFound => return Ok(Markup::default()),
+        Err(error) if error.kind == ErrorKind::NotFound => return Ok(Html::default()),
         Err(error) => return Err(error.into()),
     };
 
@@ -138,7 +138,7 @@ pub(crate) async fn steer(request: &PageRequest) -> PageResult {
     finish(&request.secret_url(""), "saved", reply.receipt)
 }
 
-fn render_state(rollout: &v1::Rollout) -> Markup {
+fn render_state(rollout: &v1::Rollout) -> Html {
     let tone = match rollout.state() {
         RolloutState::Promoted => Tone::Good,
         RolloutState::Failed => Tone::Bad,

@@ -1,6 +1,6 @@
 //! Shows a secret's automatic rotation.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::v1::{self, UserState};
 
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
     ui::{self, Tone},
 };
 
-pub(super) async fn render_card(request: &PageRequest) -> Result<Option<Markup>, Problem> {
+pub(super) async fn render_card(request: &PageRequest) -> Result<Option<Html>, Problem> {
     let message = v1::ListRotatorsRequest { secret: Some(request.secret()), ..Default::default() };
     let Some(group) = request.call(message).await?.rotators.pop() else { return Ok(None) };
 
@@ -31,7 +31,7 @@ pub(super) async fn render_card(request: &PageRequest) -> Result<Option<Markup>,
     Ok(Some(ui::card("Automatic rotation", html! {}, body)))
 }
 
-fn render_user(user: &v1::RotatedUser) -> Markup {
+fn render_user(user: &v1::RotatedUser) -> Html {
     let tone = if user.state() == UserState::Current { Tone::Good } else { Tone::Warn };
     html! {
         tr {

@@ -1,6 +1,6 @@
 //! Searches all stores of an account that the user can see.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::v1;
 
 use crate::{
@@ -46,7 +46,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     })
 }
 
-pub(super) fn render_form(request: &PageRequest) -> Markup {
+pub(super) fn render_form(request: &PageRequest) -> Html {
     html! {
         form.search role="search" action=(request.account_url("/search")) autocomplete="off" {
             input type="search" name="search" value=(request.query.text("search")) placeholder="Search all stores"

@@ -1,6 +1,6 @@
 //! The page of one secret: where it is live, its versions, and who reads it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::v1;
 
 use super::{live, rollouts, secrets::render_status, services::link_consumer, variables};
@@ -99,7 +99,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         })
 }
 
-async fn render_holders(request: &PageRequest) -> Result<Markup, Problem> {
+async fn render_holders(request: &PageRequest) -> Result<Html, Problem> {
     let message = v1::ListHoldersRequest { secret: Some(request.secret()), ..Default::default() };
     let reply = request.api.call(message).await?;
 
@@ -134,7 +134,7 @@ async fn render_holders(request: &PageRequest) -> Result<Markup, Problem> {
     })
 }
 
-fn render_duplicate(request: &PageRequest, secret: &v1::Secret, store: &v1::Store) -> Markup {
+fn render_duplicate(request: &PageRequest, secret: &v1::Secret, store: &v1::Store) -> Html {
     let copy = format!("{}/{{name|NAME}}", store.name);
     let command = format!(
         "secret copy {} {copy}{SCOPES}[{ACCOUNT} && cinnabar secret edit {copy} --comment {{comment}}]",
@@ -150,7 +150,7 @@ fn render_duplicate(request: &PageRequest, secret: &v1::Secret, store: &v1::Stor
     form.dialog("Duplicate", "", &format!("Duplicate {}", secret.name), fields, submit("Save"))
 }
 
-fn render_versions(request: &PageRequest, id: &str, versions: &[v1::SecretVersion]) -> Markup {
+fn render_versions(request: &PageRequest, id: &str, versions: &[v1::SecretVersion]) -> Html {
     let rows = html! {
         @for entry in versions {
             @let v1::SecretVersion { version, current, previous, candidate, dropped_until_ms, .. } = entry;
@@ -178,21 +178,21 @@ fn render_versions(request: &PageRequest, id: &str, versions: &[v1::SecretVersio
     ui::table(&["Version", "~By", "~Written", ""], rows)
 }
 
-fn render_rollback(request: &PageRequest, id: &str, version: u64) -> Markup {
+fn render_rollback(request: &PageRequest, id: &str, version: u64) -> Html {
     let command = request.command(format!("secret rollback {} {version}", request.secret_path()));
     let form = Form::new(request.secret_url("/rollback"), command).with("id", id).with("version", version);
     let text = html! { p { "Every edge will serve the value of this version. The current one is kept." } };
     form.dialog("Roll back", "small", &format!("Roll back to version {version}?"), text, submit("Roll back"))
 }
 
-fn render_destroy(request: &PageRequest, id: &str, version: u64) -> Markup {
+fn render_destroy(request: &PageRequest, id: &str, version: u64) -> Html {
     let command = request.command(format!("secret destroy {} --exact {version}", request.secret_path()));
     let form = Form::new(request.secret_url("/destroy"), command).with("id", id).with("version", version);
     form.confirm("Destroy", &format!("Destroy version {version}?"), "You will not be able to roll back to it.")
 }
 
 /// Lists a secret's bindings, followed by consumers that have read the secret but are no longer bound to it.
-pub(crate) fn render_usage(request: &PageRequest, usage: &v1::ListUsageReply, readers: &[v1::SecretReader]) -> Markup {
+pub(crate) fn render_usage(request: &PageRequest, usage: &v1::ListUsageReply, readers: &[v1::SecretReader]) -> Html {
     let is_only_page = usage.next_page.is_empty() && !request.query.has("after");
     let is_bound = |reader: &v1::SecretReader| {
         usage

@@ -1,6 +1,6 @@
 //! The forms that create a secret, give it a new value, and edit it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::{ErrorKind, parse::SCOPES_OF_STORE, v1, v1::secret_edit::Edit};
 
 use super::{services::link_consumer, variables};
@@ -274,7 +274,7 @@ pub(crate) async fn edit(request: &PageRequest) -> PageResult {
     }
 }
 
-fn render_lost(request: &PageRequest, lost: &v1::LostAccess) -> Markup {
+fn render_lost(request: &PageRequest, lost: &v1::LostAccess) -> Html {
     html! {
         ul {
             @for used in &lost.first {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::OptionFuture;
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::{ErrorKind, v1};
 
 use super::{selection, variables};
@@ -150,7 +150,7 @@ fn describe_command(request: &PageRequest, store: &str, view: View, search: &str
     request.command(format!("secret list {store}{search}{option}"))
 }
 
-fn render_toolbar(request: &PageRequest, view: View, search: &str) -> Markup {
+fn render_toolbar(request: &PageRequest, view: View, search: &str) -> Html {
     let tab = |label, key| (label, request.url_with(&[("view", key), ("page", ""), ("days", "")]), view.key() == key);
     html! {
         div.toolbar {
@@ -179,7 +179,7 @@ fn render_present(
     view: View,
     secrets: &[v1::Secret],
     values: &BTreeMap<String, Vec<u8>>,
-) -> Markup {
+) -> Html {
     let rows = html! {
         @for secret in secrets {
             tr {
@@ -204,7 +204,7 @@ fn render_present(
     )
 }
 
-pub(crate) fn render_status(secret: &v1::Secret) -> Markup {
+pub(crate) fn render_status(secret: &v1::Secret) -> Html {
     let is_due = secret.due_ms != 0 && secret.due_ms <= runtime::RealClock::wall_millis() + DUE_SOON_DAYS * DAY_MS;
     match secret.status() {
         _ if secret.overdue => ui::badge(Tone::Bad, "Overdue"),
@@ -215,7 +215,7 @@ pub(crate) fn render_status(secret: &v1::Secret) -> Markup {
     }
 }
 
-fn render_deleted(request: &PageRequest, secrets: &[v1::Secret]) -> Markup {
+fn render_deleted(request: &PageRequest, secrets: &[v1::Secret]) -> Html {
     // Several deleted secrets may share a name, so these forms use the id.
     let form = |secret: &v1::Secret, action: &str| {
         let command = request.command(format!("secret {action} {}/{}", secret.store_name, secret.id));
@@ -246,7 +246,7 @@ fn render_deleted(request: &PageRequest, secrets: &[v1::Secret]) -> Markup {
     ui::table(&["Name", "~Deleted", "~Retained until", ""], rows)
 }
 
-fn render_empty(request: &PageRequest, view: View, search: &str) -> Markup {
+fn render_empty(request: &PageRequest, view: View, search: &str) -> Html {
     let (title, advice) = match view {
         _ if !search.is_empty() => ("Nothing matches", "Try a shorter part of a name or a comment."),
         View::Due => (

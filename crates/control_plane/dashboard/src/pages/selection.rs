@@ -1,6 +1,6 @@
 //! Copies or deletes the selected rows of a list.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::v1;
 
 use super::{deletion, services::link_consumer, stores};
@@ -23,15 +23,15 @@ pub(super) fn is_offered(request: &PageRequest) -> bool {
     may_copy(request) || request.may::<v1::WriteSecretsRequest>()
 }
 
-pub(super) fn render_checkbox(name: &str) -> Markup {
+pub(super) fn render_checkbox(name: &str) -> Html {
     html! { input type="checkbox" name="secrets" value=(name) aria-label={ "Select " (name) }; }
 }
 
-pub(super) fn render_select_all() -> Markup {
+pub(super) fn render_select_all() -> Html {
     html! { label.check { input type="checkbox" data-all; "Select all" } }
 }
 
-pub(super) fn add_actions(request: &PageRequest, table: Markup) -> Markup {
+pub(super) fn add_actions(request: &PageRequest, table: Html) -> Html {
     html! {
         form {
             @if is_offered(request) {
@@ -71,7 +71,7 @@ async fn fetch_selected(request: &PageRequest) -> Result<SelectedSecrets, Proble
     Ok(SelectedSecrets { ids, names })
 }
 
-fn show_form(request: &PageRequest, verb: &str, form: Form, selected: SelectedSecrets, fields: Markup) -> PageResult {
+fn show_form(request: &PageRequest, verb: &str, form: Form, selected: SelectedSecrets, fields: Html) -> PageResult {
     let SelectedSecrets { ids, names } = selected;
     let page = Page::in_store(request, format!("{verb} {}", ui::count(ids.len() as u64, "secret")));
     if ids.is_empty() {

@@ -1,6 +1,6 @@
 //! The services of an account: deployed workers, and the consumers that read at an edge.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use types::{ConsumerKind, WorkerVersionId};
 use wire::v1;
 
@@ -155,7 +155,7 @@ fn split_version(kind: i32, name: &str) -> Option<(&str, &str)> {
     is_worker_version.then_some((worker, version))
 }
 
-pub(crate) fn link_consumer(request: &PageRequest, kind: i32, name: &str) -> Markup {
+pub(crate) fn link_consumer(request: &PageRequest, kind: i32, name: &str) -> Html {
     html! {
         @if let Some((worker, version)) = split_version(kind, name) {
             @let settings_url = request.account_url(&format!("/workers/{worker}/settings"));
@@ -184,7 +184,7 @@ pub(crate) fn make_url(request: &PageRequest, rest: &str) -> String {
     request.account_url(&(path + rest))
 }
 
-pub(crate) fn render_state(worker: &v1::Worker) -> Markup {
+pub(crate) fn render_state(worker: &v1::Worker) -> Html {
     match worker.runs.iter().map(|run| run.running).max().unwrap_or(0) {
         _ if worker.deployments.is_empty() => ui::badge(Tone::Plain, "Not deployed"),
         _ if worker.runs.iter().any(|run| run.failed > 0) => ui::badge(Tone::Bad, "Failed to start"),

@@ -8,10 +8,10 @@ use std::{sync::Arc, time::Duration};
 
 use axum::{
     extract::{Request, State},
-    response::{Html, IntoResponse, Redirect, Response},
+    response::{self, IntoResponse, Redirect, Response},
 };
 use http::request::Parts;
-use maud::{Markup, html};
+use maud::{Html, html};
 use pkce::{SECONDS_MAX, SignIn, SignInError};
 use runtime::RealClock;
 use wire::{ErrorKind, v1};
@@ -37,7 +37,7 @@ pub(crate) const CALLBACK: &str = "/sign-in/callback";
 /// If listing the SSO providers takes longer than this, the sign-in page offers only tokens.
 const PROVIDERS_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(crate) async fn show(State(site): State<Arc<Site>>, head: Parts) -> Html<String> {
+pub(crate) async fn show(State(site): State<Arc<Site>>, head: Parts) -> response::Html<String> {
     let api = site.open_api(&head.extensions);
     let described = tokio::time::timeout(PROVIDERS_TIMEOUT, api.call(v1::DescribeLoginRequest {})).await;
     let providers = described.ok().and_then(Result::ok).unwrap_or_default().providers;
@@ -152,7 +152,7 @@ async fn complete_attempt(site: &Site, head: &Parts) -> PageResult {
 
 /// Renders a notice that explains why the user may have fewer roles than expected. The notice links to a new sign-in
 /// with each issuer rule that was not applied.
-fn explain_missing_roles(login: &v1::LoginReply, chosen_rule: &str, next: &str) -> Option<Markup> {
+fn explain_missing_roles(login: &v1::LoginReply, chosen_rule: &str, next: &str) -> Option<Html> {
     let unused = if login.all_rules || !chosen_rule.is_empty() { &[][..] } else { &login.other_rules };
     if login.warning.is_empty() && unused.is_empty() {
         return None;
@@ -192,7 +192,7 @@ fn set_attempt_cookie(site: &Site, response: &mut Response, attempt: &SignIn, co
 }
 
 /// Exchanges a sign-in code for a session, and sends the browser to `next`. If there is a `notice`, shows it first.
-async fn redeem_code(site: &Site, api: &Api, code: String, next: &str, notice: Option<Markup>) -> PageResult {
+async fn redeem_code(site: &Site, api: &Api, code: String, next: &str, notice: Option<Html>) -> PageResult {
     let started = api.call(v1::StartSessionRequest { code }).await.map_err(|error| match error.kind {
         ErrorKind::Unauthenticated => {
             let advice = ui::with_code("`cinnabar dashboard` prints a new one. You can also ");

@@ -1,7 +1,7 @@
 //! The tokens of people and pipelines.
 
 use display::access::{describe_creator, describe_last_use};
-use maud::{Markup, html};
+use maud::{Html, html};
 use runtime::RealClock;
 use wire::v1;
 
@@ -75,7 +75,7 @@ fn is_expired(token: &v1::OperatorToken) -> bool {
     (1..RealClock::wall_millis()).contains(&token.expires_ms)
 }
 
-fn render_buttons(request: &PageRequest, token: &v1::OperatorToken) -> Markup {
+fn render_buttons(request: &PageRequest, token: &v1::OperatorToken) -> Html {
     let id = &token.token_id;
     let name = types::escape_invisible(&token.name);
     let form = |verb| {
@@ -113,7 +113,7 @@ async fn fetch_members(request: &PageRequest) -> Result<Vec<v1::RoleMember>, Pro
     Ok(members)
 }
 
-async fn render_create(request: &PageRequest) -> Result<Markup, Problem> {
+async fn render_create(request: &PageRequest) -> Result<Html, Problem> {
     let (members, accounts) = futures::try_join!(fetch_members(request), accounts::fetch_all(request))?;
 
     // Option values are `ACCOUNT_ID/NAME`. This is unambiguous, because account ids contain no slash.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::v1;
 
 use crate::{problem::Problem, request::PageRequest, ui};
@@ -30,11 +30,11 @@ pub(super) async fn fetch_one(request: &PageRequest, secret: &v1::Secret) -> Res
     Ok(values.remove(&secret.name))
 }
 
-pub(super) fn render_short(value: &[u8]) -> Markup {
+pub(super) fn render_short(value: &[u8]) -> Html {
     html! { code.value { (types::escape_invisible(&ui::shorten(&String::from_utf8_lossy(value)))) } }
 }
 
-pub(super) fn render_card(value: &[u8]) -> Markup {
+pub(super) fn render_card(value: &[u8]) -> Html {
     let lines = String::from_utf8_lossy(value).split('\n').map(types::escape_invisible).collect::<Vec<_>>().join("\n");
     let copy = html! { @if lines.as_bytes() == value { (ui::copy_button("the value")) } };
     ui::card("Plain value", html! {}, html! { div.fields { div.command.lines { code { (lines) } (copy) } } })

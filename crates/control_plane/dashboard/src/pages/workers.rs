@@ -1,6 +1,6 @@
 //! The pages of a deployed worker: its deployments and versions, and its settings with the bindings.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::{ErrorKind, PublicError, v1, v1::worker_binding::Target};
 
 use super::services::{begin_page, make_url, render_state};
@@ -58,7 +58,7 @@ fn format_share(basis_points: u32) -> String {
     format!("{}%", f64::from(basis_points) / 100.0)
 }
 
-fn tabbed_page<'a>(request: &'a PageRequest, worker: &v1::Worker, is_settings: bool) -> (Page<'a>, Markup) {
+fn tabbed_page<'a>(request: &'a PageRequest, worker: &v1::Worker, is_settings: bool) -> (Page<'a>, Html) {
     let lead = html! { (render_state(worker)) @for route in &worker.routes { span { (route) } } };
     let tabs = ui::tabs(
         "Worker",
@@ -126,7 +126,7 @@ pub(crate) async fn show_deployments(request: &PageRequest) -> PageResult {
     })
 }
 
-fn render_split(request: &PageRequest, worker: &v1::Worker, versions: &Versions) -> Markup {
+fn render_split(request: &PageRequest, worker: &v1::Worker, versions: &Versions) -> Html {
     let [newest, older, ..] = &versions.versions[..] else { return html! {} };
     if !request.may::<v1::DeployWorkerRequest>() {
         return html! {};
@@ -156,7 +156,7 @@ fn render_split(request: &PageRequest, worker: &v1::Worker, versions: &Versions)
     form.dialog("Split traffic", "small", "Split traffic", fields, submit("Deploy"))
 }
 
-fn render_versions(request: &PageRequest, worker: &v1::Worker, versions: &Versions) -> Markup {
+fn render_versions(request: &PageRequest, worker: &v1::Worker, versions: &Versions) -> Html {
     let shares = list_shares(worker);
     let deployed = shares
         .iter()
@@ -190,7 +190,7 @@ fn render_versions(request: &PageRequest, worker: &v1::Worker, versions: &Versio
     ui::table(&["Version", "~Id", "~By", "~Saved", ""], rows)
 }
 
-fn render_deploy(request: &PageRequest, worker: &v1::Worker, version: &v1::WorkerVersion, is_rollback: bool) -> Markup {
+fn render_deploy(request: &PageRequest, worker: &v1::Worker, version: &v1::WorkerVersion, is_rollback: bool) -> Html {
     let (label, title) = if is_rollback { ("Roll back", "Roll back to") } else { ("Deploy", "Deploy") };
     let command = request.command(format!("worker deploy {} {}", worker.name, version.number));
     let form = Form::new(make_url(request, "/deploy"), command).with("version", &version.id);
@@ -315,7 +315,7 @@ pub(crate) async fn show_settings(request: &PageRequest) -> PageResult {
     })
 }
 
-fn render_secret(request: &PageRequest, secret: Result<v1::Secret, Problem>) -> Result<Markup, Problem> {
+fn render_secret(request: &PageRequest, secret: Result<v1::Secret, Problem>) -> Result<Html, Problem> {
     match secret {
         Ok(v1::Secret { store_name, name, .. }) => {
             Ok(html! { a href=(request.url_of_secret(&store_name, &name)) { (store_name) "/" (name) } })
@@ -327,7 +327,7 @@ fn render_secret(request: &PageRequest, secret: Result<v1::Secret, Problem>) -> 
     }
 }
 
-fn render_unbind(request: &PageRequest, worker: &v1::Worker, variable: &str) -> Markup {
+fn render_unbind(request: &PageRequest, worker: &v1::Worker, variable: &str) -> Html {
     let form = Form::new(
         make_url(request, "/unbind"),
         request.command(format!("worker unbind {} {}", worker.name, quote(variable))),
@@ -342,11 +342,11 @@ fn render_unbind(request: &PageRequest, worker: &v1::Worker, variable: &str) -> 
     )
 }
 
-pub(crate) fn render_deploy_buttons() -> Markup {
+pub(crate) fn render_deploy_buttons() -> Html {
     html! { (submit("Deploy")) button name="save_version" value="yes" { "Save version" } }
 }
 
-pub(crate) fn warn_if_undeployed(worker: &v1::Worker, versions: &Versions) -> Markup {
+pub(crate) fn warn_if_undeployed(worker: &v1::Worker, versions: &Versions) -> Html {
     let text = html! {
         p {
             (name_version(versions, &versions.newest_id))

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use runtime::OsEntropy;
 
 use super::command_template::{ACCOUNT, expand_required};
@@ -49,7 +49,7 @@ impl Form {
         self
     }
 
-    pub(crate) fn wrap(&self, body: &Markup) -> Markup {
+    pub(crate) fn wrap(&self, body: &Html) -> Html {
         // Without `autocomplete="off"`, Chromium writes what was typed into its session files.
         html! {
             form method="post" action=(self.action) enctype="multipart/form-data" autocomplete="off"
@@ -62,11 +62,11 @@ impl Form {
     }
 
     /// Renders a form that is only a button.
-    pub(crate) fn bare(&self, button: Markup) -> Markup {
+    pub(crate) fn bare(&self, button: Html) -> Html {
         self.wrap(&html! { (button) div.outcome {} })
     }
 
-    pub(crate) fn render(&self, fields: Markup, buttons: Markup) -> Markup {
+    pub(crate) fn render(&self, fields: Html, buttons: Html) -> Html {
         let command =
             if self.is_template { expand_required(&self.command, &self.hidden) } else { self.command.clone() };
         self.wrap(&html! {
@@ -76,13 +76,13 @@ impl Form {
     }
 
     /// Renders a form that fills its page. Enter presses the first of `buttons`.
-    pub(crate) fn card(&self, fields: Markup, buttons: Markup, cancel: &str) -> Markup {
+    pub(crate) fn card(&self, fields: Html, buttons: Html, cancel: &str) -> Html {
         let buttons = html! { (buttons) a.button.quiet href=(cancel) { "Cancel" } };
         html! { div.card.sheet { (self.render(fields, buttons)) } }
     }
 
     /// Renders a button with this label and these classes, which opens the form in a dialog.
-    pub(crate) fn dialog(&self, label: &str, class: &str, title: &str, fields: Markup, buttons: Markup) -> Markup {
+    pub(crate) fn dialog(&self, label: &str, class: &str, title: &str, fields: Html, buttons: Html) -> Html {
         let id = make_id();
         let buttons = html! { (buttons) button.quiet type="button" commandfor=(id) command="close" { "Close" } };
         html! {
@@ -92,12 +92,12 @@ impl Form {
     }
 
     /// Renders a row button that opens a confirmation dialog for a destructive action.
-    pub(crate) fn confirm(&self, label: &str, title: &str, consequence: impl Render) -> Markup {
+    pub(crate) fn confirm(&self, label: &str, title: &str, consequence: impl ToHtml) -> Html {
         self.dialog(label, "small quiet", title, html! { p { (consequence) } }, html! { button.danger { (label) } })
     }
 }
 
-pub(crate) fn submit(label: &str) -> Markup {
+pub(crate) fn submit(label: &str) -> Html {
     html! { button.primary { (label) } }
 }
 
@@ -152,11 +152,11 @@ impl<'a> Input<'a> {
     }
 }
 
-impl Render for Input<'_> {
-    fn render(&self) -> Markup {
+impl ToHtml for Input<'_> {
+    fn append_html_to(&self, output: &mut maud::Output) {
         let id = make_id();
         let hint = (!self.hint.is_empty()).then(|| format!("{id}-hint"));
-        html! {
+        output.push(html! {
             div.field {
                 label for=(id) { (self.label) }
                 input id=(id) type=(self.kind) name=(self.name) value=(self.value) placeholder=[self.placeholder]
@@ -164,12 +164,12 @@ impl Render for Input<'_> {
                     spellcheck="false" autocapitalize="off" data-1p-ignore;
                 @if let Some(id) = &hint { p.hint id=(id) { (self.hint) } }
             }
-        }
+        });
     }
 }
 
 /// A multi-line field for text that is not secret.
-pub(crate) fn text_area(label: &str, name: &str, hint: &str) -> Markup {
+pub(crate) fn text_area(label: &str, name: &str, hint: &str) -> Html {
     let id = make_id();
     html! {
         div.field {
@@ -182,12 +182,12 @@ pub(crate) fn text_area(label: &str, name: &str, hint: &str) -> Markup {
 }
 
 /// Renders a drop-down list. Each option is `(value, label)`.
-pub(crate) fn select<V: AsRef<str>, L: Render>(
+pub(crate) fn select<V: AsRef<str>, L: ToHtml>(
     label: &str,
     name: &str,
     options: impl IntoIterator<Item = (V, L)>,
     chosen: &str,
-) -> Markup {
+) -> Html {
     let id = make_id();
     html! {
         div.field {
@@ -201,12 +201,12 @@ pub(crate) fn select<V: AsRef<str>, L: Render>(
     }
 }
 
-pub(crate) fn checkbox(label: impl Render, name: &str, value: impl Render, is_checked: bool) -> Markup {
+pub(crate) fn checkbox(label: impl ToHtml, name: &str, value: impl ToHtml, is_checked: bool) -> Html {
     html! { label.check { input type="checkbox" name=(name) value=(value) checked[is_checked]; span { (label) } } }
 }
 
 /// Renders radio buttons as tabs, and shows only the selected tab's fields. Each tab is `(value, label, fields)`.
-pub(crate) fn switch(legend: &str, name: &str, chosen: &str, tabs: &[(&str, &str, Markup)]) -> Markup {
+pub(crate) fn switch(legend: &str, name: &str, chosen: &str, tabs: &[(&str, &str, Html)]) -> Html {
     html! {
         fieldset.switch {
             legend { (legend) }
@@ -221,7 +221,7 @@ pub(crate) fn switch(legend: &str, name: &str, chosen: &str, tabs: &[(&str, &str
 }
 
 /// Shows a new token. The script removes it when the user leaves.
-pub(crate) fn show_token(token: &str) -> Markup {
+pub(crate) fn show_token(token: &str) -> Html {
     if token.is_empty() {
         let text = "This form was already submitted, and a token is shown only once. If you do not have it, revoke it \
              and create another.";

@@ -1,7 +1,7 @@
 //! The frame around a page: navigation, heading, and the notice about the last change.
 
-use axum::response::{Html, IntoResponse, Response};
-use maud::{DOCTYPE, Markup, html};
+use axum::response::{self, IntoResponse, Response};
+use maud::{DOCTYPE, Html, html};
 use wire::v1;
 
 use super::{Tone, callout, form::Form, icon, user_text};
@@ -78,8 +78,8 @@ pub(crate) struct Page<'a> {
     section: Section,
     title: String,
     breadcrumbs: Vec<Breadcrumb>,
-    lead: Markup,
-    actions: Markup,
+    lead: Option<Html>,
+    actions: Html,
     command: String,
 }
 
@@ -90,8 +90,8 @@ impl<'a> Page<'a> {
             section,
             title: title.into(),
             breadcrumbs: Vec::new(),
-            lead: Markup::default(),
-            actions: Markup::default(),
+            lead: None,
+            actions: Html::default(),
             command: String::new(),
         }
     }
@@ -109,11 +109,12 @@ impl<'a> Page<'a> {
     }
 
     /// Sets the line below the heading.
-    pub(crate) fn lead(self, lead: Markup) -> Self {
+    pub(crate) fn lead(self, lead: Html) -> Self {
+        let lead = Some(lead).filter(|lead| !lead.clone().into_string().is_empty());
         Self { lead, ..self }
     }
 
-    pub(crate) fn actions(self, actions: Markup) -> Self {
+    pub(crate) fn actions(self, actions: Html) -> Self {
         Self { actions, ..self }
     }
 
@@ -122,11 +123,11 @@ impl<'a> Page<'a> {
         Self { command, ..self }
     }
 
-    pub(crate) fn show(self, body: Markup) -> PageResult {
+    pub(crate) fn show(self, body: Html) -> PageResult {
         Ok(self.render(&body).into_response())
     }
 
-    fn render(&self, body: &Markup) -> Html<String> {
+    fn render(&self, body: &Html) -> response::Html<String> {
         let page = html! {
             a.skip href="#main" { "Skip to the content" }
             (self.render_sidebar())
@@ -137,7 +138,7 @@ impl<'a> Page<'a> {
                     }
                 }
                 div.heading {
-                    div { h1 { (self.title) } @if !self.lead.0.is_empty() { div.lead { (self.lead) } } }
+                    div { h1 { (self.title) } @if let Some(lead) = &self.lead { div.lead { (lead) } } }
                     div.actions { (self.actions) }
                 }
                 (render_notice(self.request))
@@ -148,7 +149,7 @@ impl<'a> Page<'a> {
         document(&self.title, "app", &page)
     }
 
-    fn render_sidebar(&self) -> Markup {
+    fn render_sidebar(&self) -> Html {
         let request = self.request;
         let access = if request.may_anywhere::<v1::ListMembersRequest>() { "/members" } else { "/quota" };
         let links = [
@@ -204,9 +205,9 @@ impl<'a> Page<'a> {
     }
 }
 
-fn render_notice(request: &PageRequest) -> Markup {
+fn render_notice(request: &PageRequest) -> Html {
     let done = request.query.text("done");
-    let Some((_, text)) = NOTICES.iter().find(|(key, _)| *key == done) else { return Markup::default() };
+    let Some((_, text)) = NOTICES.iter().find(|(key, _)| *key == done) else { return Html::default() };
 
     let body = html! {
         div.notice role="status" {
@@ -223,11 +224,11 @@ fn render_notice(request: &PageRequest) -> Markup {
     callout(Tone::Good, body)
 }
 
-fn brand() -> Markup {
+fn brand() -> Html {
     html! { img src="/assets/icon.svg" alt="" width="24" height="24"; "Cinnabar" }
 }
 
-fn document(title: &str, class: &str, body: &Markup) -> Html<String> {
+fn document(title: &str, class: &str, body: &Html) -> response::Html<String> {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -242,17 +243,17 @@ fn document(title: &str, class: &str, body: &Markup) -> Html<String> {
             body class=(class) { (body) }
         }
     };
-    Html(page.into_string())
+    response::Html(page.into_string())
 }
 
 /// Renders a page without navigation, for a user who is not signed in.
-pub(crate) fn render_public_page(title: &str, body: &Markup) -> Html<String> {
+pub(crate) fn render_public_page(title: &str, body: &Html) -> response::Html<String> {
     document(title, "gate", &html! { main { p.brand { (brand()) } div.card { h1 { (title) } (body) } } })
 }
 
 /// Responds to a submitted form with a page that contains `outcome`. `script.js` copies `outcome` into the form, so the
 /// user stays on the same page.
-pub(crate) fn show_outcome(request: &PageRequest, title: &str, outcome: Markup) -> PageResult {
+pub(crate) fn show_outcome(request: &PageRequest, title: &str, outcome: Html) -> PageResult {
     Page::new(request, Section::None, title).show(html! { div #part { (outcome) } })
 }
 
@@ -276,8 +277,8 @@ pub(crate) fn add_warnings(request: &PageRequest, response: Response) -> PageRes
 }
 
 /// Responds to the script with an HTML fragment.
-pub(crate) fn show_part(part: Markup) -> PageResult {
-    Ok(Html(html! { div #part { (part) } }.into_string()).into_response())
+pub(crate) fn show_part(part: Html) -> PageResult {
+    Ok(response::Html(html! { div #part { (part) } }.into_string()).into_response())
 }
 
 pub(crate) fn reject(request: &PageRequest, problem: &Problem) -> Response {

@@ -1,12 +1,12 @@
 //! Pagination links.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::number;
 use crate::request::{PageRequest, ROWS};
 
 /// Links to the pages before and after this one, in a list with `total` rows.
-pub(crate) fn by_number(request: &PageRequest, total: u64) -> Markup {
+pub(crate) fn by_number(request: &PageRequest, total: u64) -> Html {
     let skipped = request.row_offset();
     let rows = u64::from(ROWS);
     let page = skipped / rows + 1;
@@ -29,7 +29,7 @@ pub(crate) fn by_number(request: &PageRequest, total: u64) -> Markup {
 }
 
 /// Links to the first and the next page of a list with page tokens.
-pub(crate) fn by_token(request: &PageRequest, next: &str) -> Markup {
+pub(crate) fn by_token(request: &PageRequest, next: &str) -> Html {
     html! {
         @if !next.is_empty() || request.query.has("after") {
             nav.pager aria-label="Pages" {

@@ -1,7 +1,7 @@
 //! The fields for a secret's value and scopes, and how to read them.
 
 use import_file::locked;
-use maud::{Markup, html};
+use maud::{Html, html};
 use types::Scope;
 use wire::parse::{SCOPES_NONE, SCOPES_OF_STORE};
 
@@ -13,7 +13,7 @@ const LENGTHS: std::ops::RangeInclusive<usize> = 16..=4096;
 
 /// Renders a masked field for a secret value. It is a textarea, because a password field would strip line breaks. Its
 /// attributes disable spell checkers and password managers.
-pub(crate) fn masked_field(label: &str, name: &str, example: &str, rows: u8, is_shown: bool) -> Markup {
+pub(crate) fn masked_field(label: &str, name: &str, example: &str, rows: u8, is_shown: bool) -> Html {
     let id = make_id();
     html! {
         div.field.masked {
@@ -30,15 +30,15 @@ pub(crate) fn masked_field(label: &str, name: &str, example: &str, rows: u8, is_
     }
 }
 
-pub(crate) fn masked_text(label: &str, example: &str, is_shown: bool) -> Markup {
+pub(crate) fn masked_text(label: &str, example: &str, is_shown: bool) -> Html {
     masked_field(label, "value", example, 4, is_shown)
 }
 
-pub(crate) fn file(label: &str, hint: &str) -> Markup {
+pub(crate) fn file(label: &str, hint: &str) -> Html {
     html! { div.field { input type="file" name="file" aria-label=(label) data-value; p.hint { (hint) } } }
 }
 
-pub(crate) fn value_fields(is_plain: bool) -> Markup {
+pub(crate) fn value_fields(is_plain: bool) -> Html {
     let generator = input("Length", "length")
         .kind("number")
         .value(40)
@@ -57,7 +57,7 @@ pub(crate) fn value_fields(is_plain: bool) -> Markup {
 
 /// Renders the checkbox that overrides [`check_is_readable`]. It is outside the error message, so that it stays ticked
 /// when another error is shown.
-pub(crate) fn render_override() -> Markup {
+pub(crate) fn render_override() -> Html {
     html! { div data-override hidden { (checkbox("Save this value anyway", "verbatim", "yes", false)) } }
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn label_scope(scope: Scope) -> String {
 }
 
 /// Renders the fields that choose a secret's scopes. `own` is `None` if the secret inherits the store's scopes.
-pub(crate) fn scope_fields(store_scopes: &[String], own: Option<&[String]>) -> Markup {
+pub(crate) fn scope_fields(store_scopes: &[String], own: Option<&[String]>) -> Html {
     let is_checked = |scope: Scope| own.unwrap_or(store_scopes).iter().any(|name| name == scope.name());
     let boxes = html! {
         div.checks {

@@ -22,7 +22,7 @@ mod words;
 
 use std::{collections::BTreeMap, error::Error, fmt::Write as _, time::Duration};
 
-use goldenscript::{ArgumentConsumer, Command as Line, Runner};
+use goldenscript::{ArgumentConsumer, Command as Line, Context, Runner};
 use seams::{
     Clock,
     sim::{DiskFaults, SimEntropy},
@@ -83,17 +83,15 @@ impl Script {
 }
 
 impl Runner for Script {
-    fn run(&mut self, line: &Line) -> Result<String, Failure> {
-        let words: Vec<_> = line
-            .args
-            .iter()
-            .filter(|argument| argument.key.is_none())
-            .map(|argument| argument.value.as_str())
-            .collect();
+    type Command = Line;
+
+    fn run(&mut self, line: &Line, _: &Context) -> Result<String, Failure> {
+        let mut all = line.consume_args();
+        let words = Vec::from_iter(std::iter::from_fn(|| all.next_pos()));
         let mut args = Args { consumer: line.consume_args(), positional: words.join(" ") };
 
         self.runtime.block_on(self.fixture.run(&line.name, &mut args))?;
-        args.consumer.reject_rest()?;
+        args.consumer.reject_next()?;
         Ok(std::mem::take(&mut self.fixture.out))
     }
 }
@@ -114,7 +112,7 @@ struct Args<'a> {
 
 impl Args<'_> {
     fn next(&mut self) -> Result<String, Failure> {
-        Ok(self.consumer.next_pos().ok_or("an argument is missing")?.value.clone())
+        Ok(self.consumer.next_pos().ok_or("an argument is missing")?.to_owned())
     }
 
     fn number(&mut self) -> Result<u64, Failure> {
@@ -122,19 +120,19 @@ impl Args<'_> {
     }
 
     fn number_or(&mut self, default: u64) -> Result<u64, Failure> {
-        Ok(self.consumer.next_pos().map(|argument| argument.value.parse()).transpose()?.unwrap_or(default))
+        Ok(self.consumer.next_pos().map(|argument| argument.parse()).transpose()?.unwrap_or(default))
     }
 
     fn key(&mut self, key: &str) -> Result<Option<u64>, Failure> {
-        Ok(self.consumer.lookup(key).map(|argument| argument.value.parse()).transpose()?)
+        Ok(self.consumer.take_key(key).map(|argument| argument.parse()).transpose()?)
     }
 
     /// Returns true if the next argument is this word, and false if there is none. Any other word is an error.
     fn word(&mut self, word: &str) -> Result<bool, Failure> {
         match self.consumer.next_pos() {
             None => Ok(false),
-            Some(argument) if argument.value == word => Ok(true),
-            Some(other) => Err(format!("expected {word} or nothing, not {}", other.value).into()),
+            Some(argument) if argument == word => Ok(true),
+            Some(other) => Err(format!("expected {word} or nothing, not {other}").into()),
         }
     }
 
@@ -191,8 +189,8 @@ impl Fixture {
         let next = self.cluster.position().revision.get() + 1;
         if command == "commit" {
             let deletion = args.key("delete")?.map(delete);
-            let numbers = args.consumer.rest_pos();
-            let puts = numbers.iter().map(|number| Ok(put(number.value.parse()?, content(next))));
+            let numbers = Vec::from_iter(std::iter::from_fn(|| args.consumer.next_pos()));
+            let puts = numbers.iter().map(|number| Ok(put(number.parse()?, content(next))));
             let changes: Vec<Change> = puts.chain(deletion.map(Ok)).collect::<Result<_, Failure>>()?;
             self.cluster.commit(changes);
         } else {
@@ -264,11 +262,8 @@ impl Fixture {
             }
             "signers" => {
                 let by = args.key("by")?.map_or(self.cluster.node, NodeId::new);
-                let members: Vec<NodeId> = args
-                    .consumer
-                    .rest_pos()
-                    .iter()
-                    .map(|argument| argument.value.parse().map(NodeId::new))
+                let members: Vec<NodeId> = std::iter::from_fn(|| args.consumer.next_pos())
+                    .map(|argument| argument.parse().map(NodeId::new))
                     .collect::<Result<_, _>>()?;
                 self.cluster.adopt(&members, &[by]);
             }

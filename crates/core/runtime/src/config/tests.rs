@@ -57,6 +57,12 @@ fn keys_of(text: &str) -> BTreeSet<String> {
     found
 }
 
+/// Uncomments a sample, except for the keys that exclude others.
+fn without_conflicts(sample: &str) -> String {
+    let conflicts = |line: &&str| ["uid = ", "created = ", "uploaded_only = "].iter().any(|key| line.starts_with(key));
+    uncommented(sample).lines().filter(|line| !conflicts(line)).map(|line| format!("{line}\n")).collect()
+}
+
 #[test]
 fn control_sample_matches_defaults_and_lists_every_key() {
     assert_eq!(parsed::<ControlConfig>(CONTROL).unwrap(), ControlConfig::default());
@@ -72,7 +78,7 @@ fn control_sample_matches_defaults_and_lists_every_key() {
 fn edge_sample_matches_defaults_and_lists_every_key() {
     assert_eq!(parsed::<EdgeConfig>(EDGE).unwrap(), EdgeConfig::default());
     assert!(parsed::<EdgeConfig>(&uncommented(EDGE)).unwrap_err().contains("either `user` or `uid`"));
-    parsed::<EdgeConfig>(&uncommented(EDGE).replace("uid = 1000", "")).unwrap();
+    parsed::<EdgeConfig>(&without_conflicts(EDGE)).unwrap();
 
     let full: EdgeConfig = toml::from_str(&uncommented(EDGE)).unwrap();
     assert!(full.node.cluster.is_some());
@@ -113,7 +119,7 @@ fn workers_config_rejects_invalid_network_host_or_route() {
 
 #[test]
 fn rendered_config_round_trips() {
-    let mut edge: EdgeConfig = parsed(&uncommented(EDGE).replace("uid = 1000", "")).unwrap();
+    let mut edge: EdgeConfig = parsed(&without_conflicts(EDGE)).unwrap();
     edge.limits.index_bytes_max = ByteSize::from_bytes(3 << 29);
     assert_eq!(parsed::<EdgeConfig>(&render(&edge).unwrap()).unwrap(), edge);
 

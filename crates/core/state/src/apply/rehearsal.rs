@@ -173,5 +173,5 @@ fn read_settings(view: &View<'_>, key: &Key) -> Result<Option<Vec<u8>>, Halt> {
 }
 
 fn encode(settings: impl serde::Serialize) -> Vec<u8> {
-    postcard::to_allocvec(&settings).unwrap_or_default()
+    postcard::to_vec(&settings).unwrap_or_default()
 }

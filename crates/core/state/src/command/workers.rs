@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use types::{DeploymentId, SecretId, SecretName, StoreId, Version, WorkerVersionId};
+use types::{BindingName, DeploymentId, NameError, SecretId, SecretName, StoreId, Version, WorkerVersionId};
 
 use super::{NewDek, SealedInput};
 use crate::{
@@ -127,6 +127,20 @@ impl WorkerUpload {
 
         check_compatibility_date(&content)?;
         Ok(content)
+    }
+
+    /// Parses the name of a binding to a secret.
+    pub fn parse_binding_name(name: &str) -> Result<BindingName, Reason> {
+        BindingName::new(name).map_err(|error| {
+            let binding = name.to_owned();
+            match error {
+                NameError::Empty { .. } => Reason::BindingNameEmpty,
+                NameError::TooLong { got, max, .. } => Reason::BindingNameTooLong { binding, bytes: got, max },
+                NameError::Character { found, place, .. } => {
+                    Reason::BindingNameInvalid { binding, character: format!("{found:?}"), place }
+                }
+            }
+        })
     }
 
     /// Returns the bindings that the upload names.

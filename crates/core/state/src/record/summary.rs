@@ -49,8 +49,11 @@ struct Layout<'a> {
 impl SecretSummary {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let what = SecretRecord::WHAT;
-        let corrupt =
-            |error: postcard::Error| FormatError::Corrupt { what, bytes: bytes.len(), detail: error.to_string() };
+        let corrupt = |error: crate::optional::DecodeError| FormatError::Corrupt {
+            what,
+            bytes: bytes.len(),
+            detail: error.to_string(),
+        };
         let stored: Layout<'_> =
             postcard::from_bytes(strip_format(what, SecretRecord::FORMAT, bytes)?).map_err(corrupt)?;
 

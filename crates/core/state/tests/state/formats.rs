@@ -417,5 +417,5 @@ fn secret_edit_encoding_is_stable() {
         SecretEdit::SetExpiry(Some(UnixMillis::new(7))),
         SecretEdit::SetRotation(None),
     ];
-    assert_eq!(postcard::to_stdvec(&edits).unwrap(), [0, 1, 1, 1, 2, 1, 3, 1, b'c', 4, 1, 7, 5, 0]);
+    assert_eq!(postcard::to_vec(&edits).unwrap(), [0, 1, 1, 1, 2, 1, 3, 1, b'c', 4, 1, 7, 5, 0]);
 }

@@ -17,7 +17,7 @@ mod workers;
 
 use std::{collections::BTreeMap, error::Error, fmt::Write as _};
 
-use goldenscript::{Command as Line, Runner};
+use goldenscript::{Argument, Command as Line, Context, Runner};
 use state::{
     Applied, ChangePhase, CommandBody, FormatError, JobId, KekStep, LimitsEdit, MemberChange, MemberNote, NewEpoch,
     NewJoinToken, NewSignerSet, PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, Rewrap,
@@ -256,7 +256,7 @@ impl Script {
                 let name = args.parse()?;
                 let store = store(&args.next()?);
                 let target = match args.0.next_pos() {
-                    Some(name) => BoundTo::Secret(secret(&name.value)),
+                    Some(name) => BoundTo::Secret(secret(name)),
                     None => BoundTo::Store(store),
                 };
                 CommandBody::Bind { consumer, name, store, target, replace: args.flag("replace") }
@@ -580,8 +580,8 @@ impl Script {
         })
     }
 
-    fn principal(line: &Line) -> Result<Principal, Failure> {
-        Ok(match line.prefix.as_deref() {
+    fn principal(context: &Context) -> Result<Principal, Failure> {
+        Ok(match context.prefix.as_deref() {
             None => operator("root"),
             Some("system") => Principal::System,
             Some(name) => match name.strip_prefix("node") {
@@ -591,19 +591,19 @@ impl Script {
         })
     }
 
-    fn show(&self, line: &Line, applied: &Applied) -> Result<String, Failure> {
+    fn show(&self, context: &Context, applied: &Applied) -> Result<String, Failure> {
         let mut text = String::new();
         match &applied.result {
             Ok(reply) => writeln!(text, "{} {:?}", reply.position, reply.body)?,
             Err(rejection) => writeln!(text, "{}: {rejection}", rejection.kind)?,
         }
 
-        if line.tags.contains("changes") {
+        if context.tags.contains("changes") {
             for change in applied.change_set.iter().flat_map(|set| &set.changes) {
                 writeln!(text, "  {change:?}")?;
             }
         }
-        if line.tags.contains("audit") {
+        if context.tags.contains("audit") {
             writeln!(text, "  {}", applied.audit.as_ref().map_or("no entry".into(), format_entry))?;
         }
         Ok(text)
@@ -618,9 +618,13 @@ impl Script {
     }
 
     /// Remembers the id that each word of the line would get, for [`Self::replace_ids`].
-    fn record_names(&mut self, line: &Line) {
-        let words = line.args.iter().flat_map(|argument| argument.value.split(['/', ',']));
-        let prefix = line.prefix.iter().map(String::as_str);
+    fn record_names(&mut self, line: &Line, context: &Context) {
+        let values = line.args.iter().filter_map(|argument| match argument {
+            Argument::Positional(value) | Argument::KeyValue(_, value) => Some(value),
+            _ => None,
+        });
+        let words = values.flat_map(|value| value.split(['/', ',']));
+        let prefix = context.prefix.iter().map(String::as_str);
         for word in words.chain(prefix).chain(["root", "cluster"]).filter(|word| (1..=16).contains(&word.len())) {
             let hex = AccountId::from_bytes(id(word)).to_string();
             self.names.insert(hex, word.to_owned());
@@ -629,8 +633,10 @@ impl Script {
 }
 
 impl Runner for Script {
-    fn run(&mut self, line: &Line) -> Result<String, Failure> {
-        self.record_names(line);
+    type Command = Line;
+
+    fn run(&mut self, line: &Line, context: &Context) -> Result<String, Failure> {
+        self.record_names(line, context);
         let mut args = Args(line.consume_args());
 
         if line.name == "wait" {
@@ -644,7 +650,7 @@ impl Runner for Script {
         }
 
         if let Some(shown) = self.run_query(line, &mut args)? {
-            args.0.reject_rest()?;
+            args.0.reject_next()?;
             return Ok(self.replace_ids(shown));
         }
 
@@ -659,7 +665,7 @@ impl Runner for Script {
                 let mut again = Args(line.consume_args());
                 again.key("times");
                 let body = self.body(line, &mut again)?;
-                self.fixture.apply(Self::principal(line)?, request, body);
+                self.fixture.apply(Self::principal(context)?, request, body);
             }
         }
 
@@ -668,10 +674,10 @@ impl Runner for Script {
         if let Some(domain) = domain {
             body = self.put_into_domain(body, &domain)?;
         }
-        args.0.reject_rest()?;
+        args.0.reject_next()?;
 
-        let applied = self.fixture.apply(Self::principal(line)?, request, body);
-        let shown = self.show(line, &applied)?;
+        let applied = self.fixture.apply(Self::principal(context)?, request, body);
+        let shown = self.show(context, &applied)?;
         Ok(self.replace_ids(shown))
     }
 }

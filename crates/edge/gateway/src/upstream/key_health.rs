@@ -61,7 +61,7 @@ impl KeyHealth {
             let next = |count: u8| {
                 if status == known { (count < 2 * ERRORS_MIN).then_some(count + 1) } else { count.checked_sub(1) }
             };
-            let _ = count.fetch_update(Relaxed, Relaxed, next);
+            let _ = count.try_update(Relaxed, Relaxed, next);
         }
     }
 

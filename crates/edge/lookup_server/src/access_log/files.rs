@@ -77,10 +77,10 @@ impl Sink {
 
         if let Ok(file) = File::options().read(true).append(true).open(self.name_file(self.number)) {
             let length = file.metadata()?.len();
-            let mut last = [b'\n'];
+            let mut last = *b"\n";
             file.read_at(&mut last, length.saturating_sub(1))?;
             // Reuse the file only if it has room and ends with a newline, because a power loss can leave half a line.
-            if length + needed <= self.file_bytes_max && last == [b'\n'] {
+            if length + needed <= self.file_bytes_max && last == *b"\n" {
                 return Ok((file, length));
             }
         }

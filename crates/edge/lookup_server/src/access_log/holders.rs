@@ -115,7 +115,7 @@ impl HolderFile {
             progress: read_progress(serving),
             holders: &accesses.holders,
         };
-        let bytes = postcard::to_allocvec(&(saved, accesses.holders.list_variables_left_out()))?;
+        let bytes = postcard::to_vec(&(saved, accesses.holders.list_variables_left_out()))?;
         drop(accesses);
 
         let path = if is_shutdown { &self.stopped_path } else { &self.running_path };

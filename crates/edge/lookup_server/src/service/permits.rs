@@ -82,7 +82,7 @@ impl Permits {
         let sum = |taken: usize| taken.checked_add(weight).filter(|sum| *sum <= self.max);
         let before = self
             .taken
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, sum)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, sum)
             .map_err(|_| busy("on this edge", self.max))?;
 
         if before + weight <= self.untracked_max {

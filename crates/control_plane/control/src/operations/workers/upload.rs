@@ -295,6 +295,12 @@ impl Planner<'_> {
     ) -> Result<(), ApiError> {
         let Self { core, state, account, .. } = *self;
         let content = planned.build_on(self.newest.as_ref()).map_err(from_rejection)?;
+        // How `apply` would quote such a character depends on the compiler, so voters could store different rejections.
+        for binding in
+            content.bindings.iter().filter(|binding| binding.target.secret().is_some() && !binding.name.is_ascii())
+        {
+            WorkerUpload::parse_binding_name(&binding.name).map_err(|reason| from_rejection(reason.into()))?;
+        }
         if values.is_empty() && (content.own_values().next().is_none() || !state.has_environments(account)) {
             return Ok(());
         }

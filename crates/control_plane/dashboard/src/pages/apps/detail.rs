@@ -1,7 +1,7 @@
 //! The page of an app. It shows what `cinnabar app show` does.
 
 use display::apps::{describe_outdated, describe_unreported, list_notes};
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::{
     rpc::Rpc,
     v1::{self, list_access_request::Target},
@@ -64,7 +64,7 @@ async fn may_write(request: &PageRequest, app: &v1::App) -> Result<bool, Problem
 }
 
 /// Renders a tab for each app of the project. Switching keeps the view.
-async fn render_environments(request: &PageRequest, app: &v1::App) -> Result<Markup, Problem> {
+async fn render_environments(request: &PageRequest, app: &v1::App) -> Result<Html, Problem> {
     let project =
         if app.project.is_empty() { Vec::new() } else { find(request, By::Project(app.project.clone())).await? };
 
@@ -82,11 +82,11 @@ async fn render_environments(request: &PageRequest, app: &v1::App) -> Result<Mar
     })
 }
 
-fn render_note(text: &str) -> Markup {
+fn render_note(text: &str) -> Html {
     ui::callout(Tone::Warn, html! { p { (ui::with_code(text)) "." } })
 }
 
-fn render_lead(request: &PageRequest, app: &v1::App) -> Markup {
+fn render_lead(request: &PageRequest, app: &v1::App) -> Html {
     html! {
         @if !app.project.is_empty() { span { "Project " strong { (app.project) } } }
         @if !app.environment.is_empty() { span { "Environment " strong { (app.environment) } } }
@@ -101,7 +101,7 @@ fn render_lead(request: &PageRequest, app: &v1::App) -> Markup {
     }
 }
 
-fn render_edit_dialog(request: &PageRequest, app: &v1::App) -> Markup {
+fn render_edit_dialog(request: &PageRequest, app: &v1::App) -> Html {
     let form = Form::in_account(request, make_url(request, "/edit"), &format!("app create {}{LABELS}", name_of(app)));
     form.dialog(
         "Edit",
@@ -112,7 +112,7 @@ fn render_edit_dialog(request: &PageRequest, app: &v1::App) -> Markup {
     )
 }
 
-fn render_rename_dialog(request: &PageRequest, app: &v1::App) -> Markup {
+fn render_rename_dialog(request: &PageRequest, app: &v1::App) -> Html {
     let form =
         Form::in_account(request, make_url(request, "/rename"), &format!("app rename {} {{name}}", name_of(app)));
     let hint = "Programs and the machines' rules can go on using the old name.";
@@ -125,7 +125,7 @@ fn render_rename_dialog(request: &PageRequest, app: &v1::App) -> Markup {
     )
 }
 
-fn render_delete_dialog(request: &PageRequest, name: &str, store_is_shared: bool) -> Markup {
+fn render_delete_dialog(request: &PageRequest, name: &str, store_is_shared: bool) -> Html {
     let store = if store_is_shared { "Its store stays, because others bind it." } else { "So is its store." };
     let text = html! {
         p { "Its bindings, tokens and issuer rules are deleted with it. " (store) }
@@ -141,7 +141,7 @@ fn render_delete_dialog(request: &PageRequest, name: &str, store_is_shared: bool
     form.dialog("Delete", "", &format!("Delete {name}?"), text, html! { button.danger { "Delete" } })
 }
 
-fn render_holders(entries: &[&v1::OutdatedHolder]) -> Markup {
+fn render_holders(entries: &[&v1::OutdatedHolder]) -> Html {
     let rows = html! {
         @for entry in entries.iter().take(ROWS as usize) {
             @let holder = entry.holder.clone().unwrap_or_default();
@@ -161,7 +161,7 @@ fn render_holders(entries: &[&v1::OutdatedHolder]) -> Markup {
     }
 }
 
-fn render_outdated(reply: &v1::ShowAppReply) -> Markup {
+fn render_outdated(reply: &v1::ShowAppReply) -> Html {
     let is_certain = |entry: &&v1::OutdatedHolder| entry.holder.as_ref().is_some_and(|holder| holder.certain);
     let (certain, uncertain): (Vec<_>, Vec<_>) = reply.outdated.iter().partition(is_certain);
 
@@ -188,7 +188,7 @@ fn render_outdated(reply: &v1::ShowAppReply) -> Markup {
 }
 
 /// A user with roles only in the app's store may review only that store.
-async fn render_readers(request: &PageRequest, app: &v1::App) -> Result<Markup, Problem> {
+async fn render_readers(request: &PageRequest, app: &v1::App) -> Result<Html, Problem> {
     let target = if request.may::<v1::ListAccessRequest>() {
         Target::Consumer(app.consumer.clone().unwrap_or_default())
     } else if request.may_within::<v1::ListAccessRequest>() && !app.store_name.is_empty() {

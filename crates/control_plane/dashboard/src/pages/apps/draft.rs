@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use types::{escape_invisible, variables::name_variable};
 use wire::v1::{self, ChangeAction, VariableOrigin};
 
@@ -93,7 +93,7 @@ impl Draft {
         }
     }
 
-    async fn review(&self, request: &PageRequest) -> Result<Markup, Problem> {
+    async fn review(&self, request: &PageRequest) -> Result<Html, Problem> {
         let planned = request.call(v1::WriteSecretsRequest { dry_run: true, ..self.write.clone() }).await?;
         let plan = planned.plan.unwrap_or_default();
 
@@ -108,7 +108,7 @@ impl Draft {
     }
 
     /// Describes the change that a row would overwrite, if the user has not seen it or it is still rolling out.
-    fn find_conflict(&self, row: &v1::SecretChange, current: Option<&v1::VariableSource>) -> Option<Markup> {
+    fn find_conflict(&self, row: &v1::SecretChange, current: Option<&v1::VariableSource>) -> Option<Html> {
         if row.action() == ChangeAction::Unchanged {
             return None;
         }
@@ -132,7 +132,7 @@ impl Draft {
     }
 }
 
-fn describe_writer(source: &v1::VariableSource) -> Markup {
+fn describe_writer(source: &v1::VariableSource) -> Html {
     html! {
         " Its value was written " (ui::when(source.written_ms))
         @if !source.author.is_empty() { " by " (ui::principal(&source.author)) } "."

@@ -4,7 +4,7 @@ use display::{
     changes::{describe_author, describe_cause},
     format_position,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use types::Position;
 use wire::v1;
 
@@ -19,14 +19,14 @@ use crate::{
 /// A larger change, such as an import, is folded.
 const ROWS_UNFOLDED: usize = 10;
 
-pub(super) async fn render_card(request: &PageRequest, may_write: bool) -> Result<Markup, Problem> {
+pub(super) async fn render_card(request: &PageRequest, may_write: bool) -> Result<Html, Problem> {
     let before = request.query.text("after").parse::<Position>().ok().map(Into::into);
     let message = v1::ListAppHistoryRequest { consumer: consumers::consumer_ref(request)?, before };
     let body = render_list(request, &request.call(message).await?, may_write);
     Ok(html! { section.card { div.toolbar { (render_views(request)) } (body) } })
 }
 
-fn render_list(request: &PageRequest, reply: &v1::ListAppHistoryReply, may_write: bool) -> Markup {
+fn render_list(request: &PageRequest, reply: &v1::ListAppHistoryReply, may_write: bool) -> Html {
     let next = match reply.changes.last() {
         Some(last) if reply.more => format_position(last.id),
         _ => String::new(),
@@ -41,7 +41,7 @@ fn render_list(request: &PageRequest, reply: &v1::ListAppHistoryReply, may_write
     }
 }
 
-fn render_change(request: &PageRequest, change: &v1::AppChange, may_write: bool) -> Markup {
+fn render_change(request: &PageRequest, change: &v1::AppChange, may_write: bool) -> Html {
     let id = format_position(change.id);
     let rows = review::render_rows(&change.variables);
     html! {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::response::{IntoResponse, Redirect};
 use futures::{StreamExt, TryStreamExt, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::{
     internal::{ListProjectsRequest, Project},
     v1::{self, VariableStatus},
@@ -86,10 +86,10 @@ async fn show_project(request: &PageRequest, project: String, apps: Vec<v1::App>
 }
 
 /// Renders a project, or an app that has none.
-fn render_row(request: &PageRequest, project: &Project) -> Markup {
+fn render_row(request: &PageRequest, project: &Project) -> Html {
     let apps = &project.apps;
     let further = project.total - apps.len() as u64;
-    let Some(first) = apps.first() else { return Markup::default() };
+    let Some(first) = apps.first() else { return Html::default() };
     let title = if first.project.is_empty() { name_of(first) } else { first.project.clone() };
     let counts = || apps.iter().map(|app| u64::from(app.passed));
     let [least, most] = [counts().min(), counts().max()].map(Option::unwrap_or_default);
@@ -114,7 +114,7 @@ fn render_row(request: &PageRequest, project: &Project) -> Markup {
     }
 }
 
-fn render_environment(request: &PageRequest, app: &v1::App, project: &[v1::App]) -> Markup {
+fn render_environment(request: &PageRequest, app: &v1::App, project: &[v1::App]) -> Html {
     html! {
         @if !app.project.is_empty() || !app.environment.is_empty() {
             a.chip href=(url_of(request, app)) title=(name_of(app)) { (label_in_project(app, project)) }
@@ -162,7 +162,7 @@ impl Comparison {
         })
     }
 
-    fn render(&self, request: &PageRequest, names: &[&str]) -> Markup {
+    fn render(&self, request: &PageRequest, names: &[&str]) -> Html {
         html! {
             div.scrolls tabindex="0" role="group" aria-label="Environments" {
                 table.environments {
@@ -199,7 +199,7 @@ impl Column {
         Ok(Self { app, variables, is_complete: reply.left_out == 0 })
     }
 
-    fn render_heading(&self, request: &PageRequest) -> Markup {
+    fn render_heading(&self, request: &PageRequest) -> Html {
         let name = name_of(&self.app);
         html! {
             a href=(url_of(request, &self.app)) {
@@ -208,7 +208,7 @@ impl Column {
         }
     }
 
-    fn render_cell(&self, request: &PageRequest, name: &str) -> Markup {
+    fn render_cell(&self, request: &PageRequest, name: &str) -> Html {
         let Some(variable) = self.variables.get(name) else { return self.render_missing(request, name) };
         let is_own = variable.sources.iter().all(|source| source.store_name == self.app.store_name);
 
@@ -222,7 +222,7 @@ impl Column {
         }
     }
 
-    fn render_missing(&self, request: &PageRequest, name: &str) -> Markup {
+    fn render_missing(&self, request: &PageRequest, name: &str) -> Html {
         if !self.is_complete {
             return ui::badge(Tone::Plain, "Not visible");
         }

@@ -1,7 +1,7 @@
 //! Shows the plan of a change in a dialog, and handles its confirmation.
 
 use display::changes::{REWRITE_NOTE, count_changes, describe_sides, list_remarks, name_action, name_secret};
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::{
     PublicError,
     v1::{self, ChangeAction},
@@ -16,7 +16,7 @@ use crate::{
 const CHARACTERS_SHOWN: usize = 200;
 
 /// Renders the dialog in which a form's outcome appears.
-pub(super) fn render_dialog(title: &str, fields: Markup) -> Markup {
+pub(super) fn render_dialog(title: &str, fields: Html) -> Html {
     let id = make_id();
     html! {
         dialog.review id=(id) aria-label=(title) {
@@ -27,7 +27,7 @@ pub(super) fn render_dialog(title: &str, fields: Markup) -> Markup {
 }
 
 /// Renders a plan, the warnings of its dry run, and the button that carries it out.
-pub(super) fn render(request: &PageRequest, plan: &v1::ChangePlan, conflicts: &[Markup], verb: &str) -> Markup {
+pub(super) fn render(request: &PageRequest, plan: &v1::ChangePlan, conflicts: &[Html], verb: &str) -> Html {
     let count = count_changes(plan);
     let is_rewriting = plan.changes.iter().any(|row| row.action() == ChangeAction::Rewritten);
     html! {
@@ -55,11 +55,11 @@ pub(super) fn render(request: &PageRequest, plan: &v1::ChangePlan, conflicts: &[
     }
 }
 
-fn render_confirm(base: &str, class: &str, label: &str) -> Markup {
+fn render_confirm(base: &str, class: &str, label: &str) -> Html {
     html! { div.confirm { button class=(class) type="button" data-confirm name="base" value=(base) { (label) } } }
 }
 
-pub(super) fn render_rows(rows: &[v1::SecretChange]) -> Markup {
+pub(super) fn render_rows(rows: &[v1::SecretChange]) -> Html {
     let rows = html! {
         @for row in rows {
             tr {
@@ -72,7 +72,7 @@ pub(super) fn render_rows(rows: &[v1::SecretChange]) -> Markup {
     html! { div.changes { (ui::table(&["Variable", "Change", "Value"], rows)) } }
 }
 
-fn render_action(action: ChangeAction) -> Markup {
+fn render_action(action: ChangeAction) -> Html {
     let tone = match action {
         ChangeAction::Added => Tone::Good,
         ChangeAction::Removed => Tone::Bad,
@@ -82,7 +82,7 @@ fn render_action(action: ChangeAction) -> Markup {
     ui::badge(tone, ui::capitalise(name_action(action)))
 }
 
-fn render_sides(row: &v1::SecretChange) -> Markup {
+fn render_sides(row: &v1::SecretChange) -> Html {
     let [old, new] = describe_sides(row, CHARACTERS_SHOWN);
     let old = if row.old_version == row.new_version { None } else { old };
     let remarks = list_remarks(row);
@@ -99,7 +99,7 @@ pub(super) fn read_confirmed_base(request: &PageRequest) -> Option<String> {
     display::non_empty(request.form.text("base"))
 }
 
-pub(super) fn show(request: &PageRequest, outcome: Markup) -> PageResult {
+pub(super) fn show(request: &PageRequest, outcome: Html) -> PageResult {
     show_outcome(request, "Review", outcome)
 }
 
@@ -107,7 +107,7 @@ pub(super) fn show(request: &PageRequest, outcome: Markup) -> PageResult {
 pub(super) async fn conclude<R>(
     request: &PageRequest,
     result: Result<R, PublicError>,
-    review_again: impl Future<Output = Result<Markup, Problem>>,
+    review_again: impl Future<Output = Result<Html, Problem>>,
     on_success: impl FnOnce(R) -> PageResult,
 ) -> PageResult {
     // The review has shown these.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use display::apps::{can_be_allowed, explain_status};
-use maud::{Markup, html};
+use maud::{Html, html};
 use wire::v1::{self, VariableOrigin, VariableStatus};
 
 use super::{draft::shorten_etag, make_url, name_of, render_status, render_views, review};
@@ -36,7 +36,7 @@ pub(super) async fn render_card(
     app: &v1::App,
     all: &[v1::AppVariable],
     may_write: bool,
-) -> Result<Markup, Problem> {
+) -> Result<Html, Problem> {
     let is_cut = all.len() > ROWS_MAX;
     let search = request.query.text("search").to_ascii_uppercase().replace('-', "_");
     let shown = all.iter().filter(|variable| !is_cut || variable.name.to_ascii_uppercase().contains(&search));
@@ -97,7 +97,7 @@ fn only_source(variable: &v1::AppVariable) -> Option<&v1::VariableSource> {
     }
 }
 
-fn render_problem(request: &PageRequest, app: &v1::App, variable: &v1::AppVariable) -> Markup {
+fn render_problem(request: &PageRequest, app: &v1::App, variable: &v1::AppVariable) -> Html {
     let tone = if variable.status() == VariableStatus::Conflict { Tone::Bad } else { Tone::Warn };
     let explanation = explain_status(&name_of(app), variable).unwrap_or_default();
     let allow = Form::new(make_url(request, "/allow"), "").with("variable", &variable.name);
@@ -114,7 +114,7 @@ fn render_problem(request: &PageRequest, app: &v1::App, variable: &v1::AppVariab
 }
 
 impl Table<'_> {
-    fn render(&self, app: &v1::App, shown: &[&v1::AppVariable]) -> Markup {
+    fn render(&self, app: &v1::App, shown: &[&v1::AppVariable]) -> Html {
         let rows = html! { @for variable in shown { (self.render_row(variable)) } };
         let table = html! {
             div.variables { (ui::table(&["Variable", "Value", "~Last change", ""], rows)) }
@@ -143,7 +143,7 @@ impl Table<'_> {
         })
     }
 
-    fn render_row(&self, variable: &v1::AppVariable) -> Markup {
+    fn render_row(&self, variable: &v1::AppVariable) -> Html {
         let source = only_source(variable);
         let own = source.filter(|source| source.origin() == VariableOrigin::OwnStore);
         html! {
@@ -175,7 +175,7 @@ impl Table<'_> {
         (!source.secret_id.is_empty()).then(|| self.request.url_of_secret(&source.store_name, &source.secret_name))
     }
 
-    fn link_sources(&self, sources: &[v1::VariableSource]) -> Markup {
+    fn link_sources(&self, sources: &[v1::VariableSource]) -> Html {
         html! {
             @for (index, source) in sources.iter().enumerate() {
                 @if index > 0 { ", " }
@@ -185,7 +185,7 @@ impl Table<'_> {
         }
     }
 
-    fn render_value(&self, variable: &v1::AppVariable) -> Markup {
+    fn render_value(&self, variable: &v1::AppVariable) -> Html {
         let name = &variable.name;
         let source = only_source(variable);
         let value = source.and_then(|source| self.plain.get(&source.store_name)?.get(&source.secret_name));
@@ -211,7 +211,7 @@ impl Table<'_> {
     }
 }
 
-fn render_field(label: &str, key: &str, plain: Option<&Vec<u8>>, placeholder: &str) -> Markup {
+fn render_field(label: &str, key: &str, plain: Option<&Vec<u8>>, placeholder: &str) -> Html {
     let Some(value) = plain else { return masked_field(label, &format!("secret:{key}"), placeholder, 1, false) };
     html! {
         div.field {
@@ -223,7 +223,7 @@ fn render_field(label: &str, key: &str, plain: Option<&Vec<u8>>, placeholder: &s
     }
 }
 
-fn render_buttons(name: &str, own: Option<&v1::VariableSource>) -> Markup {
+fn render_buttons(name: &str, own: Option<&v1::VariableSource>) -> Html {
     html! {
         @if let Some(own) = own {
             input type="hidden" name={ "delete:" (shorten_etag(own)) ":" (own.secret_name) } value="yes" disabled;
@@ -234,7 +234,7 @@ fn render_buttons(name: &str, own: Option<&v1::VariableSource>) -> Markup {
 }
 
 /// The script replaces the `#` in each field's name with a number.
-fn render_new_row() -> Markup {
+fn render_new_row() -> Html {
     html! {
         tr data-new {
             td.main.top {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use display::changes::REWRITE_NOTE;
 use import_file::{Entry, ExportMark};
-use maud::{Markup, html};
+use maud::{Html, html};
 use types::{join_first, variables::name_variable};
 use wire::{
     ErrorKind,
@@ -85,7 +85,7 @@ impl ImportPlan {
         (row.action() != ChangeAction::Added).then(|| format!("Replaces {other_name}v{}", row.old_version))
     }
 
-    pub(super) fn render_notes(&self) -> Markup {
+    pub(super) fn render_notes(&self) -> Html {
         html! {
             @for warning in &self.warnings { (ui::callout(Tone::Warn, html! { p { (ui::with_code(warning)) "." } })) }
             @if self.is_rewriting { p.hint { (ui::capitalise(REWRITE_NOTE)) "." } }

@@ -104,7 +104,7 @@ fn read_generation_start(cluster: &TestCluster, args: &mut Args<'_>) -> Result<V
     let record = cluster.propagated().generation_record(generation)?.ok_or("control's generation has no statement")?;
     let mut signed = SignedGeneration::decode(&record.signed)?;
 
-    let defect = args.consumer.next_pos().map(|argument| argument.value.as_str());
+    let defect = args.consumer.next_pos();
     let key = match defect {
         Some("by-other-key") => other_key(),
         // A control node's signing key must not be able to sign a generation.
@@ -143,7 +143,7 @@ fn checkpoint_of(
         signing_key().sign(statement, CONTROL, 1)
     };
 
-    Ok(match args.consumer.next_pos().map(|argument| argument.value.as_str()) {
+    Ok(match args.consumer.next_pos() {
         None => good,
         Some("with-later-time") => {
             good.statement.time = UnixMillis::new(time + 60_000);
@@ -164,7 +164,7 @@ fn snapshot_of(cluster: &TestCluster, held: u64, args: &mut Args<'_>) -> Result<
     let state = &cluster.history[revision as usize];
 
     let mut signed = cluster.sign_at(revision);
-    let defect = args.consumer.next_pos().map(|argument| argument.value.as_str());
+    let defect = args.consumer.next_pos();
     if defect == Some("by-other-key") {
         signed = other_key().sign(signed.statement, CONTROL, 1);
     }
@@ -208,7 +208,7 @@ fn snapshot_of(cluster: &TestCluster, held: u64, args: &mut Args<'_>) -> Result<
 
 /// The buckets that a chunk lists, 2 bytes each.
 fn buckets(chunk: &SnapshotChunk) -> Vec<u16> {
-    chunk.proof.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]])).collect()
+    chunk.proof.as_chunks().0.iter().copied().map(u16::from_le_bytes).collect()
 }
 
 /// Removes a bucket's records from a chunk, and its number from the chunk's bucket list. The chunk stays valid for the

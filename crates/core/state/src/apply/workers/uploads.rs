@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use types::{BindingName, ConsumerRef, NameError, WorkerVersionId};
+use types::{BindingName, ConsumerRef, WorkerVersionId};
 
 use super::{Versions, WorkerRef, author, deployments, own_secrets};
 use crate::{
@@ -154,16 +154,7 @@ fn check_secrets(view: &View<'_>, at: WorkerRef<'_>, bindings: &[&WorkerBinding]
 }
 
 pub(crate) fn binding_name(name: &str) -> Verdict<BindingName> {
-    BindingName::new(name).or_else(|error| {
-        let binding = name.to_owned();
-        reject(match error {
-            NameError::Empty { .. } => Reason::BindingNameEmpty,
-            NameError::TooLong { got, max, .. } => Reason::BindingNameTooLong { binding, bytes: got, max },
-            NameError::Character { found, place, .. } => {
-                Reason::BindingNameInvalid { binding, character: format!("{found:?}"), place }
-            }
-        })
-    })
+    WorkerUpload::parse_binding_name(name).or_else(reject)
 }
 
 /// Adds the binding's name to a rejection.

@@ -24,11 +24,11 @@ pub(super) struct Args<'a>(pub(super) ArgumentConsumer<'a>);
 
 impl Args<'_> {
     pub(super) fn next(&mut self) -> Result<String, Failure> {
-        Ok(self.0.next_pos().ok_or("an argument is missing")?.value.clone())
+        Ok(self.0.next_pos().ok_or("an argument is missing")?.to_owned())
     }
 
     pub(super) fn key(&mut self, key: &str) -> Option<String> {
-        self.0.lookup(key).map(|argument| argument.value.clone())
+        self.0.take_key(key).map(str::to_owned)
     }
 
     pub(super) fn number(&mut self, key: &str) -> Result<Option<u64>, Failure> {
@@ -40,7 +40,7 @@ impl Args<'_> {
     }
 
     pub(super) fn rest(&mut self) -> Vec<String> {
-        self.0.rest_pos().iter().map(|argument| argument.value.clone()).collect()
+        std::iter::from_fn(|| self.0.next_pos()).map(str::to_owned).collect()
     }
 
     pub(super) fn parse<T: std::str::FromStr<Err: Error + 'static>>(&mut self) -> Result<T, Failure> {

@@ -223,7 +223,8 @@ fn write_certificates(dir: &Path, members: &[SocketAddr]) -> (Option<TlsConnecto
     // Present the members' certificate, because etcd requires client certificates once it has a trusted CA.
     let chain = vec![certificate.der().clone()];
     let own = PrivateKeyDer::try_from(member_key).expect("a key");
-    let builder = rustls::ClientConfig::builder().with_root_certificates(roots);
+    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().expect("TLS versions").with_root_certificates(roots);
     let mut config = builder.with_client_auth_cert(chain, own).expect("a certificate with its key");
     config.alpn_protocols = vec![b"h2".to_vec()];
     (Some(TlsConnector::from(Arc::new(config))), arguments.to_vec())
