@@ -113,6 +113,9 @@ async fn heavy_dashboard_works_behind_nginx() {
     );
     let fleet = Fleet::start_with(1, 1, FleetOptions { control, direct: true, ..Default::default() }).await;
     fleet.cli.ok(&["account", "quota", "set", "--secrets", "110"]).await;
+    for name in ["dev", "staging", "prod", "test"] {
+        fleet.cli.ok(&["environment", "set", name, "--add-edge", "edge-1"]).await;
+    }
 
     // Start nginx with the configuration from the guide.
     let manual = &find_block(include_str!("../../../docs/guides/dashboard.md"), "nginx");

@@ -666,7 +666,10 @@ impl Withdrawals {
         for bind in lifted {
             match state.dry_run_body(Principal::Operator { token }, &bind, now)? {
                 Ok(()) => entries.extend(apply_offline(state, Principal::Operator { token }, bind, now)?),
-                Err(rejection) => drop(self.to_check.insert(format!("a binding is not restored: {rejection}"))),
+                Err(rejection) => {
+                    let name = if let CommandBody::Bind { name, .. } = &bind { name.as_str() } else { "" };
+                    self.to_check.insert(format!("add the binding {name} again: {rejection}"));
+                }
             }
         }
         entries.extend(raise_level(state, FEATURE_LEVEL_MIN, control_node, now)?);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tests::{
-    process::{Fleet, Tier},
+    process::{Fleet, Tier, until},
     support::{
         apps::{AppCluster, assert_contains},
         domains::run,
@@ -152,7 +152,7 @@ async fn check_restore_keeps_boundaries(uses_audit: bool) {
         if uses_audit { vec![&directory, "--at", &at, "--audit", &audit] } else { vec![&directory, "--at", &at] };
     assert_contains(
         &restore_node(&mut fleet, "control-1", &source).await.stdout,
-        &["demoted in shop has moved from other"],
+        &["demoted in shop is in the environment restore-hold"],
     );
 
     write(&fleet, "set", "promoted/KEY", "prod").await;
@@ -161,13 +161,20 @@ async fn check_restore_keeps_boundaries(uses_audit: bool) {
         assert_contains(&get(&fleet, 4, edge, "promoted").await, &["not in the environment"]);
     }
     assert_contains(&pipe(&fleet, 0, "", "consumer bindings promoted").await, &["shared"]);
-    assert_contains(&get(&fleet, 4, "test", "demoted").await, &["no variable of that name"]);
+    for edge in ["test", "web"] {
+        assert_contains(&get(&fleet, 4, edge, "demoted").await, &["not in the environment"]);
+    }
     for (edge, app) in [("test", "bill"), ("test", "next"), ("web", "back")] {
         assert_eq!(get(&fleet, 0, edge, app).await.trim(), "saved");
     }
 
-    // Only the audit log shows that the value was destroyed before the move.
-    pipe(&fleet, if uses_audit { 3 } else { 0 }, "", "secret undelete demoted/KEY").await;
+    // The store has lost nothing while it waited.
+    run(&fleet, "store move demoted --environment other --yes").await;
+    until("the edge to get the store", async || {
+        let run = fleet.cli.try_run(&["get", "demoted", "KEY", "--edge", &text(&fleet.socket("web"))]).await;
+        if run.stdout.contains("saved") { Ok(()) } else { Err(format!("{run:?}")) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

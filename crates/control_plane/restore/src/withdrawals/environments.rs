@@ -95,7 +95,7 @@ impl Withdrawals {
     }
 
     /// Queues a command that [`add_keys`] completes. Consecutive changes share one command, and so one new key.
-    fn set_environment<const ADDED: usize, const REMOVED: usize>(
+    pub(super) fn set_environment<const ADDED: usize, const REMOVED: usize>(
         &mut self,
         account: AccountId,
         name: EnvironmentName,

@@ -1,7 +1,7 @@
 //! Repeats the moves of stores, so that the next value reaches only the edges of the later environment.
 //!
-//! A store may have lost production's values before it left production. The restored store loses them too before it
-//! moves, because the new environment never had them.
+//! A store may have lost production's values before it left production. Neither environment is then safe for it: the
+//! new one never had those values, and the old one must not get the next. So it goes to an environment without edges.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,17 +12,19 @@ use state::{
     read_all_pages,
     record::{Place, SecretRecord},
 };
-use types::{AccountId, ConsumerRef, EnvironmentName, SecretId, StoreId, Version};
+use types::{AccountId, ConsumerRef, EnvironmentName, SecretId, StoreId};
 
 use super::Withdrawals;
 use crate::review::Names;
+
+const HOLD: &str = "restore-hold";
 
 #[derive(Default)]
 pub(super) struct Moves {
     /// What the audit entries so far have done to the secrets of each store.
     histories: BTreeMap<StoreId, History>,
-    /// The last environment of each store that has moved, and what it had lost by then.
-    last: BTreeMap<(AccountId, StoreId), (EnvironmentName, Vec<Loss>)>,
+    /// The last environment of each store that has moved, and whether it may have lost values by then.
+    last: BTreeMap<(AccountId, StoreId), (EnvironmentName, bool)>,
 }
 
 #[derive(Default)]
@@ -30,15 +32,8 @@ struct History {
     /// The lowest version limit that was set.
     limit: Option<u64>,
     writes: BTreeMap<SecretId, u64>,
-    deleted: BTreeSet<SecretId>,
-    /// `None` stands for all versions.
-    destroyed: BTreeSet<(SecretId, Option<Version>)>,
-}
-
-enum Loss {
-    Deleted(SecretId),
-    Destroyed(SecretId),
-    Version(SecretId, Version),
+    /// The secrets that were deleted or destroyed, or had a version destroyed.
+    removed: BTreeSet<SecretId>,
 }
 
 impl Moves {
@@ -51,59 +46,41 @@ impl Moves {
         }
 
         let deletes = |change: &AuditChange| change.is_of(AuditField::VERSION) && change.after.is_none();
-        let is_deletion = entry.action == CommandKind::DeleteSecrets || entry.changes().iter().any(deletes);
+        if matches!(entry.action, CommandKind::DeleteSecrets | CommandKind::Destroy)
+            || entry.changes().iter().any(deletes)
+        {
+            history.removed.extend(&entry.target.secrets);
+        }
         for &secret in &entry.target.secrets {
             *history.writes.entry(secret).or_default() += u64::from(entry.target.value_modified);
-            if entry.action == CommandKind::Destroy {
-                history.destroyed.insert((secret, entry.detail.as_ref().and_then(|detail| detail.version)));
-            } else if entry.action == CommandKind::Undelete {
-                history.deleted.remove(&secret);
-            } else if is_deletion {
-                history.deleted.insert(secret);
-            }
         }
     }
 }
 
 impl History {
-    fn list_losses(&self, state: &State, store: StoreId) -> Result<Vec<Loss>> {
-        let limit = state.version_limit(store)?.min(self.limit.unwrap_or(u64::MAX));
-        let destroyed = self.destroyed.iter().filter(|(_, version)| version.is_none());
-        let mut losses = Vec::from_iter(destroyed.map(|(secret, _)| Loss::Destroyed(*secret)));
-
-        for (secret, record) in list_secrets(state, store)? {
-            let total = record.versions.len() as u64 + self.writes.get(&secret).copied().unwrap_or_default();
-            let is_lost = |(position, version): &(u64, Version)| {
-                position + limit < total || self.destroyed.contains(&(secret, Some(*version)))
-            };
-            let versions = (0..).zip(record.versions.iter().map(|entry| entry.version));
-            let lost = Vec::from_iter(versions.filter(is_lost).map(|(_, version)| version));
-
-            if lost.iter().any(|version| is_in_use(&record, *version)) {
-                losses.push(Loss::Destroyed(secret));
-            } else {
-                losses.extend(lost.into_iter().map(|version| Loss::Version(secret, version)));
-                losses.extend(self.deleted.contains(&secret).then_some(Loss::Deleted(secret)));
+    fn may_have_lost_values(&self, state: &State, store: StoreId) -> Result<bool> {
+        for &secret in &self.removed {
+            if state.secret(store, secret)?.is_some() || state.deleted_secret(store, secret)?.is_some() {
+                return Ok(true);
             }
         }
-        Ok(losses)
+
+        let limit = state.version_limit(store)?.min(self.limit.unwrap_or(u64::MAX));
+        let count_writes = |secret| self.writes.get(secret).copied().unwrap_or_default();
+        let secrets = list_secrets(state, store)?;
+        Ok(secrets.iter().any(|(secret, record)| record.versions.len() as u64 + count_writes(secret) > limit))
     }
 }
 
-/// A later state does not tell whether a value was lost before the move. So one that is in use stays recoverable.
-fn compare_secrets(state: &State, later: &Propagated, store: StoreId) -> Result<Vec<Loss>> {
-    let mut losses = Vec::new();
+/// Whether `later` lacks a version that the store has in `state`. It may have lost that before its move.
+fn lacks_values(state: &State, later: &Propagated, store: StoreId) -> Result<bool> {
     for (secret, own) in list_secrets(state, store)? {
-        let Some(kept) = later.secret(store, secret)? else {
-            losses.push(Loss::Deleted(secret));
-            continue;
-        };
-        let lost = own.versions.iter().map(|entry| entry.version).filter(|version| kept.version(*version).is_none());
-        let (in_use, old): (Vec<_>, Vec<_>) = lost.partition(|version| is_in_use(&own, *version));
-        losses.extend(old.into_iter().map(|version| Loss::Version(secret, version)));
-        losses.extend(in_use.first().map(|_| Loss::Deleted(secret)));
+        let kept = later.secret(store, secret)?;
+        if !kept.is_some_and(|kept| own.versions.iter().all(|entry| kept.version(entry.version).is_some())) {
+            return Ok(true);
+        }
     }
-    Ok(losses)
+    Ok(false)
 }
 
 impl Withdrawals {
@@ -113,8 +90,8 @@ impl Withdrawals {
             let edits = vec![StoreEdit::SetProject(read_text(change).map(str::parse).transpose()?)];
             self.commands.push(CommandBody::ChangeStore { account, store, edits });
         } else if let Some(name) = read_text(change).filter(|_| change.is_of(AuditField::STORE_ENVIRONMENT)) {
-            let losses = self.moves.histories.entry(store).or_default().list_losses(state, store)?;
-            self.moves.last.insert(at, (name.parse()?, losses));
+            let has_lost = self.moves.histories.entry(store).or_default().may_have_lost_values(state, store)?;
+            self.moves.last.insert(at, (name.parse()?, has_lost));
         }
         Ok(())
     }
@@ -136,38 +113,30 @@ impl Withdrawals {
         let known = self.moves.last.get(&at).map(|(name, _)| name.clone());
         let known = known.or(state.place_of_store(store)?.environment);
         if let Some(name) = place.environment.filter(|name| Some(name) != known.as_ref()) {
-            self.moves.last.insert(at, (name, compare_secrets(state, later, store)?));
+            self.moves.last.insert(at, (name, lacks_values(state, later, store)?));
         }
         Ok(())
     }
 
     /// Queues the move of each store to its last environment.
     pub(super) fn add_last_moves(&mut self, state: &State) -> Result<()> {
-        for ((account, store), (to, losses)) in std::mem::take(&mut self.moves.last) {
-            if let Some(from) = state.environment_of_store(store)?.filter(|from| *from != to && !losses.is_empty()) {
+        let mut with_hold = BTreeSet::new();
+        for ((account, store), (mut to, has_lost)) in std::mem::take(&mut self.moves.last) {
+            if let Some(from) = state.environment_of_store(store)?.filter(|from| has_lost && *from != to) {
                 let name = Names(state).secret_or_store(store, None)?.unwrap_or_default();
                 self.to_check.insert(format!(
-                    "{name} has moved from {from} to {to}, so the values that it had lost are deleted or destroyed again. \
-                     The admins of {to} can undelete what `cinnabar secret list --deleted` shows"
+                    "{name} is in the environment {HOLD}, which no edge serves. It moved from {from} to {to} after the \
+                     backup, but has values that {to} may never have had. Review them, then run `cinnabar store move`"
                 ));
-                self.commands.extend(losses.into_iter().flat_map(|loss| loss.list_commands(account, store)));
+                to = HOLD.parse()?;
+                if with_hold.insert(account) && state.domain_of_environment(account, &to)?.is_none() {
+                    self.set_environment(account, to.clone(), [], []);
+                }
             }
             let edits = vec![StoreEdit::SetEnvironment(Some(to))];
             self.commands.push(CommandBody::ChangeStore { account, store, edits });
         }
         Ok(())
-    }
-}
-
-impl Loss {
-    fn list_commands(self, account: AccountId, store: StoreId) -> Vec<CommandBody> {
-        let delete = |secret| CommandBody::DeleteSecrets { account, store, secrets: vec![secret], force: true };
-        let destroy = |secret, version| CommandBody::Destroy { account, store, secret, version };
-        match self {
-            Self::Deleted(secret) => vec![delete(secret)],
-            Self::Destroyed(secret) => vec![delete(secret), destroy(secret, None)],
-            Self::Version(secret, version) => vec![destroy(secret, Some(version))],
-        }
     }
 }
 
@@ -201,10 +170,6 @@ pub(super) fn list_obstacles(
 
 fn list_secrets(state: &State, store: StoreId) -> Result<Vec<(SecretId, SecretRecord)>> {
     Ok(read_all_pages(|after| state.secrets(store, after, PAGE_MAX)).collect::<Result<_, _>>()?)
-}
-
-fn is_in_use(record: &SecretRecord, version: Version) -> bool {
-    record.current == version || record.candidate == Some(version)
 }
 
 fn read_text(change: &AuditChange) -> Option<&str> {

@@ -46,9 +46,9 @@ fn any_consumer(table: &'static str, members: Vec<&'static str>) -> impl Strateg
         lines.push(any_line(&["allow = [\"NODE_OPTIONS\"]", "allow = [\"TMPDIR\"]"]));
     }
 
-    // The store `shop` has a table of its own, which must agree with its app's.
+    // The store `shop` has a table of its own, which must agree with those of its apps.
     let environment = select(match table {
-        "apps.\"shop\"" => vec![ALL_ENVIRONMENTS],
+        _ if table.contains("shop") => vec![ALL_ENVIRONMENTS],
         _ if table.starts_with("apps") => vec![ALL_ENVIRONMENTS, "environment = \"prod\"\n"],
         _ => vec![""],
     });

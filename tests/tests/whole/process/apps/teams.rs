@@ -184,7 +184,7 @@ async fn what_an_expiring_role_creates_expires_with_it() {
     );
 
     // So would an app of staging that binds the store of a role which expires.
-    cluster.create_app("own", "KEY=own\n", "--environment staging").await;
+    cluster.ok("app create own --environment staging").await;
     oncall.ok("consumer unbind own own").await;
     assert_contains(&oncall.expect(4, "", "consumer bind own --store shop-prod").await, &["cannot expire"]);
     cluster.ok("store create db --environment prod").await;

@@ -6,7 +6,7 @@ use types::{
 };
 
 use crate::{
-    GrantScope, List, Modifier, NewSecret, Prefix, Reason, Right,
+    GrantScope, List, Modifier, NewSecret, Reason, Right,
     apply::{Identity, Verdict, View, access::lifetimes, gate, reject},
     key,
     record::SecretSummary,
@@ -35,12 +35,7 @@ pub(crate) fn check_binding_ends_with_role(
         let Err(denial) = gate::permit(view, later, Right::Bind, GrantScope::Store(consumer.account, store)) else {
             return Ok(());
         };
-        // Anyone may bind to a consumer without bindings, so only its credentials tell.
-        let credentials = [Prefix::consumer_tokens(consumer), Prefix::read_grants(consumer)];
-        let is_kept = match view.state.list_binding_targets(consumer)?.is_empty() {
-            true => credentials.iter().any(|prefix| view.state.keys(prefix).next().is_some()),
-            false => may_bind_to(view, later, consumer)?,
-        };
+        let is_kept = view.state.consumer(consumer)?.is_some() && may_bind_to(view, later, consumer)?;
         if is_kept { Err(denial) } else { Ok(()) }
     })
 }
