@@ -47,7 +47,11 @@ pub(super) fn add_all(environment: &mut Environment<'_>, shared: &Arc<Printer>) 
     environment.add_filter("urlencode", move |value: &Value| encode_for_url(&printer, value));
 
     let printer = Arc::clone(shared);
-    environment.set_formatter(move |out, _, value| Ok(out.write_str(&printer.print(value)?)?));
+    // Jinja rejects a missing value before it gets here, except that of an inline `if` without an `else`.
+    environment.set_formatter(move |out, _, value| match value.is_undefined() {
+        true => Ok(()),
+        false => Ok(out.write_str(&printer.print(value)?)?),
+    });
     environment.add_test("none", json::is_null);
 }
 
@@ -73,15 +77,26 @@ fn encode_for_url(printer: &Printer, value: &Value) -> Result<String, Error> {
 fn quote_for_json(printer: &Printer, value: &Value, indent: Option<Value>, options: Kwargs) -> Result<String, Error> {
     reject_undefined(value)?;
 
-    let encoded = match printer.encode_if_exact(value, indent.is_some() || options.has("indent")) {
-        Some(encoded) => encoded?,
-        None => filters::tojson(value, indent, options)?.to_string(),
+    let indent = match indent.or(options.get("indent")?) {
+        Some(flag) if flag.kind() == ValueKind::Bool => flag.is_true().then_some(2),
+        spaces => spaces.map(u8::try_from).transpose()?,
     };
+    options.assert_all_used()?;
+    let encoded = printer.encode(value, indent)?;
 
     let mut quoted = String::new();
     for character in encoded.chars() {
         match character {
-            '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => {
+            '<'
+            | '>'
+            | '&'
+            | '\''
+            | '\u{7f}'..='\u{9f}'
+            | '\u{2028}'
+            | '\u{2029}'
+            | '\u{feff}'
+            | '\u{fffe}'
+            | '\u{ffff}' => {
                 write!(quoted, "\\u{:04x}", u32::from(character))?;
             }
             _ => quoted.push(character),

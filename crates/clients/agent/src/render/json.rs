@@ -18,7 +18,7 @@ use minijinja::{
 };
 use parking_lot::Mutex;
 use serde::{Serialize, Serializer, ser::Error as _};
-use serde_json::value::RawValue;
+use serde_json::{ser::PrettyFormatter, value::RawValue};
 
 use super::filters::REJECTED;
 
@@ -68,7 +68,7 @@ impl Printer {
                 let original = self.fractions.lock().get(&text).cloned().unwrap_or(Some(text));
                 original.ok_or_else(|| Error::new(REJECTED, NUMBER_IS_AMBIGUOUS))
             }
-            _ if is_collection(value) && value.downcast_object_ref::<Json>().is_none() => self.encode(value, false),
+            _ if is_collection(value) && value.downcast_object_ref::<Json>().is_none() => self.encode(value, None),
             _ => Ok(value.to_string()),
         }
     }
@@ -119,15 +119,19 @@ impl Printer {
         Ok(value)
     }
 
-    /// Returns `None` if Jinja's own `tojson` writes the value exactly, and without spaces that nobody asked for.
-    pub(super) fn encode_if_exact(&self, value: &Value, is_indented: bool) -> Option<Result<String, Error>> {
-        (has_exact_part(value) || is_collection(value) && !is_indented).then(|| self.encode(value, is_indented))
-    }
-
-    fn encode(&self, value: &Value, is_indented: bool) -> Result<String, Error> {
-        let encode = if is_indented { serde_json::to_string_pretty } else { serde_json::to_string };
-        let encoded = encode(&Exact { value: value.clone(), printer: self });
-        encoded.map_err(|_| Error::new(REJECTED, "the value cannot be written as JSON"))
+    /// Writes a value as JSON: compact, or with this many spaces for each level.
+    pub(super) fn encode(&self, value: &Value, indent: Option<u8>) -> Result<String, Error> {
+        let exact = Exact { value: value.clone(), printer: self };
+        let mut encoded = Vec::new();
+        let written = match indent.map(|spaces| vec![b' '; spaces.into()]) {
+            Some(indent) => exact.serialize(&mut serde_json::Serializer::with_formatter(
+                &mut encoded,
+                PrettyFormatter::with_indent(&indent),
+            )),
+            None => serde_json::to_writer(&mut encoded, &exact),
+        };
+        written.map_err(|_| Error::new(REJECTED, "the value cannot be written as JSON"))?;
+        Ok(String::from_utf8_lossy(&encoded).into_owned())
     }
 }
 
@@ -195,15 +199,6 @@ fn is_collection(value: &Value) -> bool {
 
 fn is_fraction(value: &Value) -> bool {
     value.is_number() && !value.is_integer()
-}
-
-fn has_exact_part(value: &Value) -> bool {
-    let mut parts = value.try_iter().into_iter().flatten();
-    match value.kind() {
-        ValueKind::Seq | ValueKind::Iterable => parts.any(|item| has_exact_part(&item)),
-        ValueKind::Map => parts.any(|key| value.get_item(&key).is_ok_and(|field| has_exact_part(&field))),
-        _ => is_fraction(value) || is_null(value),
-    }
 }
 
 struct Exact<'a> {

@@ -181,6 +181,22 @@ mod tests {
     }
 
     #[test]
+    fn only_an_inline_if_may_print_nothing() {
+        let fill = |source| fill_with(source, &Values::new()).0;
+        assert_eq!(fill("{% for n in [1, 2] %}{{ n }}{{ ',' if not loop.last }}{% endfor %}"), "1,2");
+        for missing in ["{{ unknown }}", "{{ ('{}' | fromjson).password }}", "{{ [] | first }}", "{{ [1][5] }}"] {
+            assert!(fill(missing).contains("undefined"), "{missing}: {}", fill(missing));
+        }
+    }
+
+    #[test]
+    fn tojson_indents_and_escapes_as_jinja_does() {
+        let fill = |source| fill_with(source, &Values::new()).0;
+        assert_eq!(fill("{{ [1.5] | tojson(indent=4) }}"), "[\n    1.5\n]");
+        assert_eq!(fill("{{ [\"<'\", 1] | tojson(false) }}"), r#"["\u003c\u0027",1]"#);
+    }
+
+    #[test]
     fn template_has_a_budget_of_steps_and_output() {
         let endless = "{% for a in range(100000) %}{% for b in range(100000) %}{% endfor %}{% endfor %}";
         assert_eq!(
