@@ -61,6 +61,21 @@ impl Place {
         self.environment.clone().map(String::from).or(all)
     }
 
+    /// Takes the parts that only `other` names. Fails with the name of a part on which they disagree.
+    pub(crate) fn merge(&mut self, other: &Self) -> Result<(), &'static str> {
+        if self.project.as_ref().zip(other.project.as_ref()).is_some_and(|(own, other)| own != other) {
+            return Err("project");
+        }
+        if self.environment.as_ref().zip(other.environment.as_ref()).is_some_and(|(own, other)| own != other) {
+            return Err("environment");
+        }
+
+        self.project = self.project.take().or_else(|| other.project.clone());
+        self.environment = self.environment.take().or_else(|| other.environment.clone());
+        self.is_for_all |= other.is_for_all;
+        if self.is_for_all && self.environment.is_some() { Err("environment") } else { Ok(()) }
+    }
+
     pub(crate) fn describe(&self) -> Vec<String> {
         let project = self.project.iter().map(|project| format!("project {project}"));
         project.chain(self.name_environment().map(|environment| format!("environment {environment}"))).collect()

@@ -10,7 +10,7 @@ use types::{CURLY_QUOTES, StoreName, decode_text, escape_invisible, prefixes::co
 
 use self::node::{Fields, LineStarts, Node};
 use crate::{
-    model::{Access, AccessFile, App, Consumer, Gives, Place, Placed, Store},
+    model::{Access, AccessFile, App, Consumer, Gives, Placed, Store},
     names::{ConsumerId, MemberId, Patterns, RuleId},
     ownership::{self, NAME_BYTES_MAX},
     problem::Problem,
@@ -189,16 +189,31 @@ impl Parser {
             self.describe_store(store.clone(), node, &fields)?;
         }
 
-        let mut app = objects::read_app(store.clone(), &fields)?;
-        let own = self.file.access.stores.entry(store).or_insert(Store { line: node.line, ..Store::default() });
-        if app.place == Place::default() {
-            app.place.clone_from(&own.place);
-        } else if own.place == Place::default() {
-            own.place.clone_from(&app.place);
-        } else if own.place.environment != app.place.environment {
-            return Err(node.problem(format!("its store has another environment in line {}: use one", own.line)));
+        let app = objects::read_app(store.clone(), &fields)?;
+        self.insert_consumer(id, node, &fields, Some(app))?;
+        self.share_place(node, store)
+    }
+
+    /// A store and its apps have one place. Each of them may name any part of it.
+    fn share_place(&mut self, node: Node<'_>, store: StoreName) -> Result<(), Problem> {
+        let access = &mut self.file.access;
+        let owners = access.list_apps_of(&store);
+        let own = access.stores.entry(store).or_insert(Store { line: node.line, ..Store::default() });
+
+        for id in &owners {
+            let Some(App { place, .. }) = access.consumers.get(id).and_then(|owner| owner.app.as_ref()) else {
+                continue;
+            };
+            own.place
+                .merge(place)
+                .map_err(|part| node.problem(format!("its store has another {part} in line {}: use one", own.line)))?;
         }
-        self.insert_consumer(id, node, &fields, Some(app))
+        for id in &owners {
+            if let Some(app) = access.consumers.get_mut(id).and_then(|owner| owner.app.as_mut()) {
+                app.place.clone_from(&own.place);
+            }
+        }
+        Ok(())
     }
 
     fn add_consumer(&mut self, node: Node<'_>) -> Result<(), Problem> {

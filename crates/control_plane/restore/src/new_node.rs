@@ -163,7 +163,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 }
 
 fn list_manual_checks(config: &ControlConfig, opened: &Source, withdrawals: Withdrawals) -> Vec<String> {
-    let mut to_check = Vec::new();
+    let mut to_check = withdrawals.to_check_first;
     match &opened.directory {
         Some(directory) => to_check.extend(directory.to_check.iter().chain(&directory.skipped).cloned()),
         None => to_check.extend(describe_newer_backup(config, opened)),

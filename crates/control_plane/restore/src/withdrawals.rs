@@ -65,6 +65,8 @@ pub(crate) struct Withdrawals {
     moves: moves::Moves,
     /// The changes that the operator has to repeat or check, one sentence each.
     pub(crate) to_check: BTreeSet<String>,
+    /// Like `to_check`, for what a summary must not leave out.
+    pub(crate) to_check_first: Vec<String>,
     /// Like `to_check`, for individual secrets. There may be many, so they are listed last.
     pub(crate) secrets_to_check: BTreeSet<String>,
     /// The consumers that got a token after the backup.
@@ -667,13 +669,16 @@ impl Withdrawals {
             match state.dry_run_body(Principal::Operator { token }, &bind, now)? {
                 Ok(()) => entries.extend(apply_offline(state, Principal::Operator { token }, bind, now)?),
                 Err(rejection) => {
-                    let name = if let CommandBody::Bind { name, .. } = &bind { name.as_str() } else { "" };
-                    self.to_check.insert(format!("add the binding {name} again: {rejection}"));
+                    let CommandBody::Bind { name, store, target, .. } = bind else { continue };
+                    let secret = if let BoundTo::Secret(secret) = target { Some(secret) } else { None };
+                    let target = Names(state).secret_or_store(store, secret)?.unwrap_or_default();
+                    self.to_check.insert(format!("add the binding {name} to {target} again: {rejection}"));
                 }
             }
         }
         entries.extend(raise_level(state, FEATURE_LEVEL_MIN, control_node, now)?);
 
+        self.note_held_stores(state)?;
         self.note_running_rollouts(state)?;
         Ok(entries)
     }

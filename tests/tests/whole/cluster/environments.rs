@@ -111,6 +111,8 @@ async fn check_restore_keeps_boundaries(uses_audit: bool) {
         store create shared --environment staging
         consumer bind promoted --store shared
         app create demoted --environment other --project shop --from -
+        app create emptied --environment other --from -
+        secret delete emptied/KEY --force --yes
         app create back --environment other --from -
         app create live --environment staging --from -
         app create next --environment staging --from -
@@ -130,6 +132,8 @@ async fn check_restore_keeps_boundaries(uses_audit: bool) {
         secret set demoted/KEY --generate 20
         secret destroy demoted/KEY --exact 1 --yes
         store move demoted --environment staging --yes
+        secret destroy emptied/KEY --yes
+        store move emptied --environment staging --yes
         secret set back/KEY --generate 20
         secret destroy back/KEY --exact 1 --yes
         store move back --environment staging --yes
@@ -152,7 +156,7 @@ async fn check_restore_keeps_boundaries(uses_audit: bool) {
         if uses_audit { vec![&directory, "--at", &at, "--audit", &audit] } else { vec![&directory, "--at", &at] };
     assert_contains(
         &restore_node(&mut fleet, "control-1", &source).await.stdout,
-        &["demoted in shop is in the environment restore-hold"],
+        &["are in the environment restore-hold", "demoted in shop (moved to staging)", "emptied in shop (moved"],
     );
 
     write(&fleet, "set", "promoted/KEY", "prod").await;

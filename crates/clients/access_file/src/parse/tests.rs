@@ -50,6 +50,7 @@ fn mistake_gets_its_line_and_fix_without_repeating_a_value() {
         ("[members.shop]\nroles = \"admin@shop\"", 4, "project=NAME"),
         ("[members.shop]\nroles = \"admin@project=\"", 4, "is empty"),
         ("[stores.shop]\nenvironment = \"a\"\n[apps.shop]\nenvironment = \"b\"", 5, "another environment"),
+        ("[stores.shop]\nproject = \"a\"\n[apps.shop]\nproject = \"b\"", 5, "another project"),
         ("[apps.shop]\nroles.ana.smith = \"admin\"", 4, "double quotes"),
         ("[apps.shop]\nallow = [\"PORT\"]", 4, "move this to `needs`"),
         ("[apps.shop]\nrollout = { stages = [\"10%\"], soak = \"0s\" }", 4, "cannot be zero"),

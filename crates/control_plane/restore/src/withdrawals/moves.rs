@@ -25,6 +25,8 @@ pub(super) struct Moves {
     histories: BTreeMap<StoreId, History>,
     /// The last environment of each store that has moved, and whether it may have lost values by then.
     last: BTreeMap<(AccountId, StoreId), (EnvironmentName, bool)>,
+    /// The stores that go to [`HOLD`], each with its last environment.
+    held: Vec<(StoreId, EnvironmentName)>,
 }
 
 #[derive(Default)]
@@ -74,7 +76,9 @@ impl History {
 
 /// Whether `later` lacks a version that the store has in `state`. It may have lost that before its move.
 fn lacks_values(state: &State, later: &Propagated, store: StoreId) -> Result<bool> {
-    for (secret, own) in list_secrets(state, store)? {
+    let deleted = read_all_pages(|after| state.deleted_secrets(store, after, PAGE_MAX, |_| true));
+    let deleted = deleted.map(|found| found.map(|(secret, deleted)| (secret, deleted.secret)));
+    for (secret, own) in list_secrets(state, store)?.into_iter().chain(deleted.collect::<Result<Vec<_>, _>>()?) {
         let kept = later.secret(store, secret)?;
         if !kept.is_some_and(|kept| own.versions.iter().all(|entry| kept.version(entry.version).is_some())) {
             return Ok(true);
@@ -122,12 +126,8 @@ impl Withdrawals {
     pub(super) fn add_last_moves(&mut self, state: &State) -> Result<()> {
         let mut with_hold = BTreeSet::new();
         for ((account, store), (mut to, has_lost)) in std::mem::take(&mut self.moves.last) {
-            if let Some(from) = state.environment_of_store(store)?.filter(|from| has_lost && *from != to) {
-                let name = Names(state).secret_or_store(store, None)?.unwrap_or_default();
-                self.to_check.insert(format!(
-                    "{name} is in the environment {HOLD}, which no edge serves. It moved from {from} to {to} after the \
-                     backup, but has values that {to} may never have had. Review them, then run `cinnabar store move`"
-                ));
+            if has_lost && state.environment_of_store(store)?.is_some_and(|from| from != to) {
+                self.moves.held.push((store, to));
                 to = HOLD.parse()?;
                 if with_hold.insert(account) && state.domain_of_environment(account, &to)?.is_none() {
                     self.set_environment(account, to.clone(), [], []);
@@ -135,6 +135,29 @@ impl Withdrawals {
             }
             let edits = vec![StoreEdit::SetEnvironment(Some(to))];
             self.commands.push(CommandBody::ChangeStore { account, store, edits });
+        }
+        Ok(())
+    }
+
+    /// Says where the stores that were to be held have ended up. The cluster may have had no room for the environment.
+    pub(super) fn note_held_stores(&mut self, state: &State) -> Result<()> {
+        let mut by_environment = BTreeMap::<_, Vec<_>>::new();
+        for (store, to) in &self.moves.held {
+            let name = Names(state).secret_or_store(*store, None)?.unwrap_or_default();
+            let stores = by_environment.entry(state.environment_of_store(*store)?.map(String::from)).or_default();
+            stores.push(format!("{name} (moved to {to})"));
+        }
+
+        for (environment, stores) in by_environment {
+            let place = match environment.unwrap_or_default().as_str() {
+                HOLD => format!("are in the environment {HOLD}, which no edge serves"),
+                former => format!("are still in {former}, whose edges would get their next values"),
+            };
+            self.to_check_first.push(format!(
+                "these stores {place}, because they have values that their later environment may never have had. \
+                 Review them, then run `cinnabar store move`: {}",
+                stores.join(", ")
+            ));
         }
         Ok(())
     }

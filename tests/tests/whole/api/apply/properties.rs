@@ -42,7 +42,9 @@ fn any_consumer(table: &'static str, members: Vec<&'static str>) -> impl Strateg
         any_line(&["bindings.DB = \"db/A\"", "bindings.DB = \"db/B\"", "bindings.DB = \"db\""]),
     ];
     if table.starts_with("apps") {
-        lines.push(any_line(&["project = \"one\"", "project = \"two\""]));
+        let projects: &[_] =
+            if table.contains("shop") { &["project = \"one\""] } else { &["project = \"one\"", "project = \"two\""] };
+        lines.push(any_line(projects));
         lines.push(any_line(&["allow = [\"NODE_OPTIONS\"]", "allow = [\"TMPDIR\"]"]));
     }
 

@@ -97,7 +97,10 @@ pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), 
     let mut receipt = if access.dry_run { creation.rehearse(&new).await? } else { creation.write(new).await? };
 
     match model {
-        Some(model) => receipt = model.copy_to(&creation.consumer, &secrets, access.dry_run).await?.or(receipt),
+        Some(model) => {
+            let explain = |failure: Failure| failure.prefixed(&format!("{name} is not a complete copy yet: "));
+            receipt = model.copy_to(&creation.consumer, &secrets, access.dry_run).await.map_err(explain)?.or(receipt);
+        }
         None => session.out.say(&summary),
     }
     if !is_importing && session.out.is_json() {
