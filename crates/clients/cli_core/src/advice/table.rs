@@ -92,7 +92,7 @@ const ADVICE: &[(&[&str], &str)] = &[
 
     // Apps.
     (&["no_app"], "`cinnabar app list` shows the apps. `cinnabar app create` turns a plain consumer into one."),
-    (&["former_name"], "Use the present name. `cinnabar app create {name} --yes` takes this one from its programs."),
+    (&["former_name"], "Use the present name. To take this one, first run `cinnabar app allow {app}` on its machines, and then `cinnabar app create {name} --yes`."),
     (&["plan_outdated"], "Run the command again."),
     (&["no_change", "nothing_to_undo"], "`cinnabar app history APP` lists the changes."),
     (&["undo_overtaken"], "Revert the later changes first: `cinnabar app history APP` lists them."),
@@ -210,7 +210,7 @@ const ADVICE: &[(&[&str], &str)] = &[
         &[
             "too_many_accounts", "too_many_consumers", "too_many_consumer_tokens", "too_many_tokens",
             "too_many_members", "too_many_member_tokens", "too_many_roles", "too_many_nodes", "too_many_join_tokens",
-            "too_many_workers", "too_many_own_secrets", "too_many_domains",
+            "too_many_workers", "too_many_own_secrets",
         ],
         "This limit cannot be raised.",
     ),
@@ -281,8 +281,10 @@ const ADVICE: &[(&[&str], &str)] = &[
     ),
     (&["worker_needs_environment"], "Run `cinnabar app create {worker} --environment NAME`."),
     (&["values_leave_environment"], "If you mean that, move it with `cinnabar store move {store}`, which asks first."),
-    (&["too_many_former_names"], "Free a former name by creating an app of that name, with --yes, and deleting it."),
+    (&["too_many_former_names"], "Run `cinnabar app allow` with the present name on its machines. Then free a former name by creating an app of that name, with --yes, and deleting it."),
     (&["environment_missing"], "Add --environment NAME or --all-environments. In an access file, set `environment`."),
+    (&["credential_of_other_place"], "Roll or revoke it first. `cinnabar access list --store STORE` lists who can read the store."),
+    (&["too_many_domains"], "Each environment takes one key domain. Delete an unused one with `cinnabar environment delete`."),
     (&["environments_mixed"], "Give each environment a store of its own, or use one that is for all environments."),
     (&["environment_has_stores"], "Move them with `cinnabar store move STORE --environment NAME`."),
     (&["environment_has_edges"], "Remove an edge with `cinnabar environment set {environment} --remove-edge EDGE`."),

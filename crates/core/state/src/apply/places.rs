@@ -8,10 +8,11 @@
 //! 2. No consumer is bound to stores of two environments, or of an environment and a label.
 //! 3. A store leaves an environment, or is created outside all environments, only if the command says so.
 //! 4. The record of an app has the place of its store.
+//! 5. A store does not take a credential into a place in which its creator could not have issued it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{AccountId, ConsumerRef, EnvironmentName, OWN_SECRETS_STORE, StoreId, StoreName};
+use types::{AccountId, ConsumerRef, EnvironmentName, OWN_SECRETS_STORE, StoreId, StoreName, UnixMillis};
 
 use super::{
     Halt, Identity, Verdict, View,
@@ -23,8 +24,9 @@ use super::{
     secrets::stores,
 };
 use crate::{
-    GrantScope, Keyspace, List, Places, Prefix, Reason, ReplyBody, Right, TypedKey, key,
-    record::{AppRecord, BindingTarget, Place, StoreOptions},
+    AccessItem, GrantScope, Keyspace, List, Permission, Places, Prefix, Reason, ReplyBody, Right, Rights, TypedKey,
+    key,
+    record::{Actor, AppRecord, BindingTarget, Place, StoreOptions},
 };
 
 /// An error names at most this many environments.
@@ -121,6 +123,7 @@ pub(crate) fn move_store(
     check(identity)?;
     lifetimes::check_roles_last(view, identity, check)?;
     check_environment_exists(view, account, to)?;
+    check_credentials_fit(view, store, GrantScope::of_place(account, to.clone()))?;
 
     let crosses_boundary = is_in_environment(view, account, &from) || is_in_environment(view, account, to);
     if crosses_boundary && from.environment != to.environment {
@@ -145,6 +148,43 @@ fn check_may_move(view: &View<'_>, identity: &Identity, place: GrantScope) -> Ve
         return Ok(());
     }
     reject(Reason::MoveNeedsBothPlaces { place: view.state.name_scope(place)? })
+}
+
+/// A token or read grant that somebody has issued in the old place would let them read the values of the new one.
+fn check_credentials_fit(view: &View<'_>, store: StoreId, to: GrantScope) -> Verdict<()> {
+    let state = view.state;
+    let is_valid = |expires: Option<UnixMillis>| expires.is_none_or(|expires| view.time < expires);
+    for consumer in state.list_consumers_of_store(store) {
+        let mut credentials = Vec::new();
+        for token in state.consumer_tokens(&consumer)?.into_iter().filter(|token| is_valid(token.expires)) {
+            let item = AccessItem::ConsumerToken(consumer.clone(), token.token_id);
+            credentials.push((item, format!("token {}", token.token_id)));
+        }
+        for (_, member) in state.list_read_grants(Some(&consumer)) {
+            if state.read_grant(&consumer, &member)?.is_some_and(|grant| is_valid(grant.expires)) {
+                let description = format!("read grant for {}", member.name);
+                credentials.push((AccessItem::ReadGrant(consumer.clone(), member), description));
+            }
+        }
+
+        for (item, credential) in credentials {
+            if let Some(creator) = state.ownership(&item)?.creators.into_iter().next()
+                && read_rights(view, &creator)?.is_some_and(|rights| !rights.allows(Right::Bind, &to, view))
+            {
+                return reject(Reason::CredentialOfOtherPlace { consumer, credential, creator: creator.name });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns `None` if the actor's token and member are gone.
+fn read_rights(view: &View<'_>, actor: &Actor) -> Result<Option<Rights>, Halt> {
+    if let Some(operator) = view.state.operator_with_id(actor.token)? {
+        return Ok(Some(operator.rights));
+    }
+    let member = actor.member.as_ref().map(|member| view.state.member_at(member, view.time)).transpose()?;
+    Ok(member.flatten().map(|member| Rights::new(Permission::Edit, member.grants, &[], view)))
 }
 
 /// Apps of different kinds can own one store.

@@ -168,6 +168,9 @@ reasons! {
         "the store {store} is not in the environment that its name says, so it cannot take a Worker's secrets";
     140 ValuesLeaveEnvironment { store: StoreName, environment: EnvironmentName, to: String }: Precondition,
         "this moves the values of {store} out of {environment}, so the edges and roles of {to} could read them";
+    141 CredentialOfOtherPlace { consumer: ConsumerRef, credential: String, creator: PrincipalName }: Precondition,
+        "this would move the store, but {consumer} reads it with the {credential} from {creator}, who may not give \
+         access in the new place";
 
     // Secrets.
     200 NoSecret { secret: SecretId }: NotFound, "no secret {secret} in this store";
@@ -338,7 +341,7 @@ reasons! {
     334 AppReadsOtherStores { consumer: ConsumerRef }: Denied,
         "this would give access to all that {consumer} reads, so it needs the role deployer in each of those stores";
     335 FormerName { name: String, app: ConsumerRef }: AlreadyExists,
-        "{name} is a former name of {app}, and programs may still use it";
+        "{name} is a former name of {app}, and programs or the rules on their machines may still use it";
     336 TooManyFormerNames { max: usize }: QuotaExceeded, "an app can have at most {max} former names";
     337 NameReservedForStore { name: StoreName }: InvalidArgument, "Cinnabar itself manages the store {name}";
     338 NameOfOthers { consumer: ConsumerRef }: Denied,

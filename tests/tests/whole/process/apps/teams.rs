@@ -200,3 +200,18 @@ async fn what_an_expiring_role_creates_expires_with_it() {
     .await;
     oncall.expect(4, "", "consumer token create shop-prod").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn teams_token_does_not_follow_its_app_into_production() {
+    let cluster = start().await;
+    let team = add_team(&cluster).await;
+    team.ok("app create pay --project shop --environment staging").await;
+    let created = team.run("--format json consumer token create pay").await.json();
+
+    for moving in ["app create pay --environment prod --yes", "store move pay --project blog"] {
+        assert_contains(&cluster.expect(5, "", moving).await, &["from team, who may not give access"]);
+    }
+    cluster.ok(&format!("consumer token revoke pay {}", created["token_id"].as_str().unwrap())).await;
+    cluster.ok("consumer token create pay").await;
+    cluster.ok("app create pay --environment prod --yes").await;
+}
