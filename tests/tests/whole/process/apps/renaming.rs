@@ -50,9 +50,13 @@ async fn app_like_another_gets_its_values_bindings_and_allowed_names() {
     cluster.create_store("shared", "DB=shared\n").await;
     cluster.ok("consumer bind shop --store shared").await;
 
-    cluster.ok("app create copy --like shop").await;
+    cluster.expect(0, "off", "secret create shop/DB").await;
+    cluster.ok("secret edit shop/DB --scope none").await;
+
+    assert_contains(&cluster.ok("app create copy --like shop").await, &["DB lacks the app's scope"]);
     cluster.expect(0, "changed", "secret set copy/KEY").await;
-    cluster.ok("app create copy --like shop").await;
+    assert_contains(&cluster.expect(2, "", "app create copy --like shop").await, &["keep their values"]);
+    cluster.ok("app create copy --like shop --yes").await;
     cluster.create_token("copy").await;
 
     let printed = cluster.print_variables("copy", "", "KEY PORT NODE_OPTIONS DB").await;

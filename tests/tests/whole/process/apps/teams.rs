@@ -215,3 +215,14 @@ async fn teams_token_does_not_follow_its_app_into_production() {
     cluster.ok("consumer token create pay").await;
     cluster.ok("app create pay --environment prod --yes").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_of_an_app_leaves_its_key_domain_only_with_consent() {
+    let cluster = start().await;
+    cluster.ok("key domain create pci").await;
+    cluster.ok("store create cards --domain pci").await;
+    cluster.ok("app create cards --yes").await;
+
+    let asked = cluster.expect(2, "", "app create copy --like cards --all-environments").await;
+    assert_contains(&asked, &["outside the key domain pci"]);
+}

@@ -77,7 +77,7 @@ pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), 
         secrets.extend(fetch::secrets(&client, &store).await?.into_iter().map(|secret| (secret.name.clone(), secret)));
     }
     let model = match &arguments.like {
-        Some(app) => Some(Model::fetch(session, &client, app, found.as_ref(), arguments).await?),
+        Some(app) => Some(Model::fetch(session, &client, app, found.as_ref(), secrets.len(), arguments).await?),
         None => None,
     };
     let place = model.as_ref().map_or(&arguments.place, |model| &model.place).clone();

@@ -28,6 +28,7 @@ impl<'a> Model<'a> {
         client: &'a Client,
         name: &str,
         existing: Option<&v1::Store>,
+        existing_secrets: usize,
         arguments: &AppCreate,
     ) -> Result<Self, Failure> {
         let shown = client.show_app(v1::ShowAppRequest { consumer: Some(session.consumer(name)?) }).await?;
@@ -39,21 +40,43 @@ impl<'a> Model<'a> {
         if place.environment().is_none() {
             place.environment = non_empty(existing.map_or(&app.environment, |store| &store.environment).clone());
         }
-        if !app.environment.is_empty()
-            && place.environment.as_ref() != Some(&app.environment)
-            && !arguments.access.dry_run
-        {
-            let to = place.environment.as_deref().unwrap_or("all environments");
-            let question =
-                format!("the edges of {to} will be able to decrypt the values that {name} has in {}", app.environment);
-            session.prompt_to_continue(&question, arguments.yes)?;
+        let mut questions = Vec::new();
+        let to = place.environment.as_deref().unwrap_or("all environments");
+        if app.environment.is_empty() {
+            let store = Some(session.store(&app.store_id)?);
+            let domain = client.show_store(v1::ShowStoreRequest { store }).await?.domain;
+            if domain != types::KeyDomain::global().as_str() && existing.is_none_or(|store| store.domain != domain) {
+                questions.push(format!("edges outside the key domain {domain} may get the values of {name}"));
+            }
+        } else if to != app.environment {
+            let from = &app.environment;
+            questions.push(format!("the edges of {to} will be able to decrypt the values that {name} has in {from}"));
+        }
+        if existing_secrets > 0 {
+            let target = &arguments.access.app;
+            questions.push(format!("{target} exists, and its secrets ({existing_secrets}) keep their values"));
+        }
+        for question in questions.iter().filter(|_| !arguments.access.dry_run) {
+            session.prompt_to_continue(question, arguments.yes)?;
             if arguments.yes {
                 session.out.warn(&format!("warning: {question}"));
             }
         }
 
-        let is_own = |variable: &v1::AppVariable| matches!(&variable.sources[..], [only] if only.origin() == v1::VariableOrigin::OwnStore);
-        let variables = shown.variables.into_iter().filter(is_own).flat_map(|variable| variable.sources).collect();
+        let mut variables = Vec::new();
+        for variable in shown.variables {
+            if !matches!(&variable.sources[..], [only] if only.origin() == v1::VariableOrigin::OwnStore) {
+                continue;
+            }
+            if variable.status() == v1::VariableStatus::Denied {
+                let name = variable.name;
+                session.out.warn(&format!(
+                    "warning: {name} lacks the app's scope, so it is left out, and hides no shared value in the copy"
+                ));
+            } else {
+                variables.extend(variable.sources);
+            }
+        }
         Ok(Self { session, client, app, variables, place })
     }
 
