@@ -333,7 +333,14 @@ pub(crate) async fn choose_variables(
     arguments: &ExecArgs,
     held: Option<&[Variable]>,
 ) -> Result<VariableChoice, Failure> {
-    variables::choose(&edge.list_bound().await?, &arguments.into(), held)
+    let listed = edge.list_bound().await?;
+
+    // The tags stay the same when the edge loses an environment, but the next start would fail.
+    let is_held = |binding: &str| held.into_iter().flatten().any(|variable| variable.binding == binding);
+    if let Some(lost) = listed.foreign.iter().find(|entry| is_held(&entry.binding)) {
+        return Err(Failure::with_kind(wire::ErrorKind::ForeignDomain, lost.reason.clone()));
+    }
+    variables::choose(&listed, &arguments.into(), held)
 }
 
 /// The space that the kernel allows for a program's arguments and environment, in bytes.

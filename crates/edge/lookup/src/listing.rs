@@ -20,7 +20,7 @@ use wire::{
 use crate::{
     Caller, Lookup, LookupError, Tag,
     access::holders::{Holding, UseReport},
-    prepare::{check_freshness, check_not_revoked, find_staged, identify_caller},
+    prepare::{check_domain, check_freshness, check_not_revoked, find_staged, identify_caller},
     serving::View,
 };
 
@@ -49,6 +49,8 @@ pub struct Listing {
     pub bound: Vec<BoundName>,
     /// The bindings to single secrets that cannot be read.
     pub unreadable: Vec<Unreadable>,
+    /// The bindings whose values this edge cannot decrypt.
+    pub foreign: Vec<Unreadable>,
     pub exclusions: Vec<v1::ScopeExclusion>,
     pub app: Option<v1::BoundApp>,
     /// See [`v1::ListBoundReply`].
@@ -128,7 +130,8 @@ pub(crate) fn list_readable(
     consumer: &ConsumerRef,
     visit: impl FnMut(SecretId, &SecretRecord),
 ) -> Result<Listing, LookupError> {
-    let mut list = ListBuilder { view, consumer, visit, bound: Vec::new(), excluded: BTreeSet::new() };
+    let mut list =
+        ListBuilder { view, consumer, visit, bound: Vec::new(), foreign: Vec::new(), excluded: BTreeSet::new() };
     let mut unreadable = Vec::new();
     let mut exclusions = Vec::new();
     let state = &view.state;
@@ -171,6 +174,7 @@ pub(crate) fn list_readable(
     Ok(Listing {
         denied_variables,
         bound: list.bound,
+        foreign: list.foreign,
         unreadable,
         exclusions,
         app,
@@ -218,6 +222,7 @@ struct ListBuilder<'a, V> {
     /// Called for each secret that is added.
     visit: V,
     bound: Vec<BoundName>,
+    foreign: Vec<Unreadable>,
     /// The variables of the secrets that lack the consumer's scope.
     excluded: BTreeSet<String>,
 }
@@ -243,6 +248,15 @@ impl<V: FnMut(SecretId, &SecretRecord)> ListBuilder<'_, V> {
         if record.account != consumer.account || !view.state.scopes_of(record)?.admits(consumer.kind) {
             self.excluded.insert(name_variable(secret.as_ref().map_or(binding.as_str(), SecretName::as_str)));
             return Ok(false);
+        }
+
+        // A store has one key domain, so its first value stands for all.
+        if !view.foreign.is_empty()
+            && self.bound.last().is_none_or(|last| last.binding != *binding)
+            && let Some(value) = view.state.value(id, entry.value_id)?
+            && let Err(reason) = check_domain(view, &value)
+        {
+            self.foreign.push((binding.clone(), reason));
         }
 
         if view.unstored.is_some() {

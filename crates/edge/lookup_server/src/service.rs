@@ -340,6 +340,8 @@ impl Service {
         let unreadable =
             listed.unreadable.into_iter().map(|(name, reason)| encode_unreadable(&name, &reason)).collect();
 
+        let foreign = listed.foreign.into_iter().map(|(name, reason)| encode_unreadable(&name, &reason)).collect();
+
         let permit = self.acquire_reply_permit(&caller, bytes)?;
         let bound = listed.bound.into_iter().map(encode_bound).collect();
         let exclusions = listed.exclusions;
@@ -350,6 +352,7 @@ impl Service {
                 bound,
                 position,
                 unreadable,
+                foreign,
                 exclusions,
                 app: listed.app,
                 denied_variables: listed.denied_variables,

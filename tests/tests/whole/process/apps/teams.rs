@@ -3,6 +3,8 @@
 use tests::support::apps::{AppCluster, EDGE, Person, assert_contains};
 use wire::v1;
 
+use super::until_logs;
+
 async fn start() -> AppCluster {
     let cluster = AppCluster::start().await;
     cluster.add_environments(&["staging", "prod"]).await;
@@ -225,4 +227,23 @@ async fn copy_of_an_app_leaves_its_key_domain_only_with_consent() {
 
     let asked = cluster.expect(2, "", "app create copy --like cards --all-environments").await;
     assert_contains(&asked, &["outside the key domain pci"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exec_reports_an_edge_that_lost_its_environment_and_keeps_its_command() {
+    let cluster = start().await;
+    let script = "echo started with $KEY; while :; do echo running; sleep 0.1; done";
+    let program = cluster.start_program("shop-prod", "--on-change restart --spread 1ms", script);
+    until_logs(&program, "started with prod").await;
+
+    cluster.ok(&format!("environment set prod --remove-edge {EDGE} --yes")).await;
+    until_logs(&program, "cannot watch for new values").await;
+    tests::process::until("the command to outlive the report", async || {
+        let log = program.log();
+        let (_, report) = log.split_once("cannot watch for new values").unwrap();
+        assert_contains(report, &["environment", "prod"]);
+        if report.matches("running").count() > 2 { Ok(()) } else { Err(log) }
+    })
+    .await;
+    assert_eq!(program.log().matches("started with").count(), 1, "{}", program.log());
 }
