@@ -189,6 +189,14 @@ impl Client {
     }
 }
 
+/// Returns the control nodes in the text of a [`Config::trust_file`], for [`Config::members`].
+pub fn parse_saved_members(text: &str) -> Vec<String> {
+    match split_file(text) {
+        (_, "") => Vec::new(),
+        (_, members) => parse_members(members),
+    }
+}
+
 fn parse_members(listed: &str) -> Vec<String> {
     let usable = listed.split(',').filter(|address| Dialler::new(address, None, None).is_ok());
     usable.take(MEMBERS_MAX).map(str::to_owned).collect()

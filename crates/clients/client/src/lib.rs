@@ -60,7 +60,7 @@ pub use backups::SavedParts;
 pub use bytes::Bytes;
 pub use client::Client;
 pub use config::{Config, Identity, Tls, Token};
-pub use contact::Update;
+pub use contact::{Update, parse_saved_members};
 pub use error::{ClientError, ConfigError};
 pub use frames::Frames;
 pub use lookup::{Replies, Requests, Watch};

@@ -1,9 +1,6 @@
 //! The rotator's files and the client that is made from them, and when both are replaced.
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{path::Path, time::Duration};
 
 use cli_core::{Failure, Following, RotatorRunArgs, Session, misused, rejects_caller};
 use client::{Client, Config, Tls, Token};
@@ -11,7 +8,7 @@ use runtime::signals;
 use wire::v1;
 use zeroize::Zeroizing;
 
-use crate::RotatorConfig;
+use crate::{RotatorConfig, trust_file::TrustFile};
 
 /// How often the rotator checks that the cluster responds and accepts its token.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
@@ -38,7 +35,7 @@ impl Setup {
             Some(address) => vec![address.clone()],
             None => config.control.iter().map(ToString::to_string).collect(),
         };
-        let trust_file = choose_trust_file(config_dir, &addresses, &ca_pem);
+        let trust_file = TrustFile::choose(config_dir, &addresses, &ca_pem);
 
         // Retry requests until the timeout. Otherwise a brief leader election could make publishing a new password fail,
         // and the rotation would have to start over.
@@ -52,7 +49,7 @@ impl Setup {
             .patience(|_| true);
         let client_config = match arguments.control {
             Some(_) => client_config.only_configured_addresses(),
-            None => client_config.trust_file(trust_file),
+            None => client_config.members(trust_file.read_latest_members()).trust_file(trust_file.path()),
         };
         Ok(Self { client: Client::new(client_config).map_err(misused)?, config, ca_pem, token })
     }
@@ -111,13 +108,4 @@ impl Setup {
             Err(error) => Err(error.into()),
         }
     }
-}
-
-/// The file is named after the configured addresses and CAs, so that what one cluster has taught is never used for
-/// another. A restored copy of a cluster differs from it only in its addresses.
-fn choose_trust_file(config_dir: &Path, addresses: &[String], ca_pem: &str) -> PathBuf {
-    let name = format!("{}\n{ca_pem}", addresses.join(","));
-    let state_dir = runtime::variable("STATE_DIRECTORY").and_then(|dirs| std::env::split_paths(&dirs).next());
-    let hash = types::to_hex(&runtime::sha256(name.as_bytes()).as_bytes()[..4]);
-    state_dir.unwrap_or_else(|| config_dir.to_owned()).join(format!(".rotator-cluster-{hash}.pem"))
 }

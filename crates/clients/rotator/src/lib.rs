@@ -22,6 +22,7 @@ mod group;
 mod listing;
 mod recipe;
 mod template;
+mod trust_file;
 mod users;
 mod watch;
 
@@ -45,16 +46,24 @@ async fn run_groups(session: &Session, arguments: RotatorRunArgs) -> Result<(), 
     let session = if arguments.once { session } else { &service };
     let setup = Setup::load(session, &arguments)?;
 
-    // A signal cancels the rotations and kills running recipes. That is safe, because a rotation tolerates a crash at
-    // any step.
+    // The first signal lets the rotations finish, because an interrupted one leaves a pending user in the database.
     let stop = signals::listen_for_stop();
-    if arguments.once {
-        let result = stop.run_until_cancelled(run_each_once(&make_rotators(session, &setup, &arguments))).await;
-        return result.unwrap_or_else(|| Err(Failure::failed("interrupted")));
-    }
+    let work = async {
+        if arguments.once {
+            return run_each_once(&make_rotators(session, &setup, &arguments)).await;
+        }
+        process::notify_ready("rotating");
+        keep_rotating(session, setup, &arguments, &stop).await
+    };
 
-    process::notify_ready("rotating");
-    stop.run_until_cancelled(Box::pin(keep_rotating(session, setup, &arguments))).await.map_or(Ok(()), Err)
+    let mut work = Box::pin(work);
+    tokio::select! {
+        biased;
+        () = stop.cancelled() => {}
+        result = &mut work => return result,
+    }
+    session.out.warn("stopping once the current rotations have finished; a second signal stops at once");
+    work.await
 }
 
 fn make_rotators<'a>(session: &Session, setup: &'a Setup, arguments: &RotatorRunArgs) -> Vec<Rotator<'a>> {
@@ -70,16 +79,21 @@ fn make_rotators<'a>(session: &Session, setup: &'a Setup, arguments: &RotatorRun
     rotators
 }
 
-/// Returns only if the cluster rejects the rotator, or has been unreachable for too long.
-async fn keep_rotating(session: &Session, mut setup: Setup, arguments: &RotatorRunArgs) -> Failure {
+/// Runs until `stop` is cancelled. Fails if the cluster rejects the rotator, or has been unreachable for too long.
+async fn keep_rotating(
+    session: &Session,
+    mut setup: Setup,
+    arguments: &RotatorRunArgs,
+    stop: &CancellationToken,
+) -> Result<(), Failure> {
     loop {
         let rotators = make_rotators(session, &setup, arguments);
         let retire = CancellationToken::new();
         let rounds = join_all(rotators.iter().map(|rotator| rotator.run_until(&retire, setup.config.check_every)));
 
-        // Let each group finish its round first, so that a reload interrupts no rotation.
+        // Let each group finish its round first, so that neither a reload nor a stop interrupts a rotation.
         let replacement = async {
-            let next = setup.wait_for_replacement(session, arguments).await;
+            let next = stop.run_until_cancelled(setup.wait_for_replacement(session, arguments)).await;
             retire.cancel();
             next
         };
@@ -87,8 +101,8 @@ async fn keep_rotating(session: &Session, mut setup: Setup, arguments: &RotatorR
 
         drop(rotators);
         match next {
-            Ok(next) => setup = next,
-            Err(failure) => return failure,
+            Some(next) if !stop.is_cancelled() => setup = next?,
+            _ => return Ok(()),
         }
         session.out.say("reloaded the configuration");
     }

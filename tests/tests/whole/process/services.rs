@@ -10,6 +10,7 @@ use tests::{
         services::{PROGRAMS, Program, Services},
     },
 };
+use tokio::net::{TcpListener, TcpStream};
 
 /// Each program's configuration, a valid addition to it, and what it logs after SIGHUP.
 const RELOADS: [(Program, &str, &str, &str); 5] = [
@@ -268,4 +269,76 @@ async fn edit_by_a_files_own_command_survives_a_change_to_another_file() {
         services.until_working(&[Program::Render]).await;
     }
     assert_eq!([services.read("edited"), services.read("runs")], ["zeroedit\n", "run\n"]);
+}
+
+/// A recipe whose `create` waits for the file `proceed`.
+const SLOW_RECIPE: &str = r#"
+cd ~; touch users
+case $1 in
+    list) cat users ;;
+    create) echo creating >step; until [ -e proceed ]; do sleep 0.1; done; echo "$2" >>users ;;
+esac
+"#;
+
+/// Returns a rotator that has got its first SIGTERM in the middle of a rotation.
+async fn stop_during_rotation() -> Services {
+    let mut services = Services::prepare().await;
+    services.cluster.write("recipe", SLOW_RECIPE);
+    services.cluster.write("rotator.toml", &services.read("rotator.toml").replace("[]", "['sh', '~/recipe']"));
+    services.start(Program::Rotator, "", true);
+    services.cluster.operate("secret rotate shop/ROTATED").await;
+    until("the recipe", async || expect_text(services.read("step"), "creating")).await;
+
+    services.send(Program::Rotator, Signal::TERM);
+    services.until_logged(Program::Rotator, "once the current rotations have finished").await;
+    services
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rotator_finishes_its_rotation_after_one_signal() {
+    let mut services = stop_during_rotation().await;
+    services.cluster.write("proceed", "");
+    assert_eq!(services.until_exit(Program::Rotator).await.code(), Some(0));
+    services.until_logged(Program::Rotator, "published shop_").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rotator_stops_at_once_after_two_signals() {
+    let mut services = stop_during_rotation().await;
+    services.send(Program::Rotator, Signal::TERM);
+    assert_eq!(services.until_exit(Program::Rotator).await.code(), Some(143));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rotator_keeps_learned_control_nodes_only_for_a_ca_file_of_the_same_cluster() {
+    let mut services = Services::prepare().await;
+    let control = services.cluster.fleet.address("control-1").to_string();
+    let front = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let config = services.read("rotator.toml").replace(&control, &front.local_addr().unwrap().to_string());
+    services.cluster.write("rotator.toml", &config.replace("ca.pem", "rotator-ca.pem"));
+    services.cluster.write("rotator-ca.pem", &services.read("ca.pem"));
+
+    // The only configured address works for the first run.
+    let forward = async {
+        loop {
+            let mut from = front.accept().await.unwrap().0;
+            let mut to = TcpStream::connect(&control).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut from, &mut to).await });
+        }
+    };
+    tokio::select! {
+        _ = services.cluster.run(0, &[], "cd ~; cinnabar rotator run --config rotator.toml --once") => {}
+        () = forward => {}
+    }
+    drop(front);
+
+    services.cluster.write("rotator-ca.pem", &(services.read("ca.pem") + "\n"));
+    services.start(Program::Rotator, "", true);
+    services.until_working(&[Program::Rotator]).await;
+
+    // The first CA names the cluster. The second would still verify the learned node.
+    let other = Services::prepare().await;
+    services.cluster.write("rotator-ca.pem", &(other.read("ca.pem") + &services.read("ca.pem")));
+    services.start(Program::Rotator, "--timeout 1s", true);
+    services.until_logged(Program::Rotator, "cannot reach the cluster").await;
 }
