@@ -66,6 +66,16 @@ async fn sighup_reloads_every_service_and_sigterm_stops_it() {
     services.until_logged(Program::Rotator, "put a valid token").await;
     services.cluster.write("rotator.token", &token);
 
+    let context = originals[1].replace(&services.read("auditor.token"), &services.read("token"));
+    assert_ne!(context, originals[1]);
+    services.cluster.write("own.toml", &context);
+    services.send(Program::Export, Signal::HUP);
+    until("the export to keep its context again", async || {
+        let log = services.log(Program::Export);
+        if log.matches("cannot reload").count() == 2 { Ok(()) } else { Err(log) }
+    })
+    .await;
+
     fs::rename(services.path("export.out"), services.path("export.1")).unwrap();
     for ((program, file, addition, _), original) in RELOADS.into_iter().zip(originals) {
         services.cluster.write(file, &(original + addition));

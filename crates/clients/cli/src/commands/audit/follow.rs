@@ -94,7 +94,7 @@ impl Follower<'_> {
 
     async fn run_round(&mut self) -> Result<(), Failure> {
         if signals::wait_for_reload().now_or_never().is_some() {
-            match self.reload_context() {
+            match self.reload_context().await {
                 Ok(_) => self.session.out.say("reloaded the context"),
                 Err(failure) => {
                     self.session.out.warn(&format!("cannot reload the context; keeping the old one: {failure}"))
@@ -106,7 +106,9 @@ impl Follower<'_> {
         let mut result = self.export_new_entries().await;
         self.save_cursor().await?;
         // Someone may have given the context new addresses or a new token.
-        if result.as_ref().is_err_and(|failure| failure.kind().is_some()) && self.reload_context().unwrap_or(false) {
+        if result.as_ref().is_err_and(|failure| failure.kind().is_some())
+            && self.reload_context().await.unwrap_or(false)
+        {
             result = self.export_new_entries().await;
             self.save_cursor().await?;
         }
@@ -114,13 +116,18 @@ impl Follower<'_> {
     }
 
     /// Returns whether the context has changed. Otherwise the client stays, because it may know more than it could save.
-    fn reload_context(&mut self) -> Result<bool, Failure> {
+    async fn reload_context(&mut self) -> Result<bool, Failure> {
         let context = self.session.context()?;
         if context == self.context {
             return Ok(false);
         }
 
-        self.client = self.session.control()?;
+        // A context that cannot read the log must not replace one that can.
+        let client = self.session.control()?;
+        let request = v1::ListAuditRequest { filter: Some(self.filter.clone()), limit: 1, ..Default::default() };
+        client.impatient().list_audit(request).await?;
+
+        self.client = client;
         self.context = context;
         Ok(true)
     }
