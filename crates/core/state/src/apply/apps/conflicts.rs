@@ -2,8 +2,8 @@
 //! would start without the variable. Since feature level 12.
 //!
 //! Shared stores are [ordered](super::store_orders), so a conflict can arise in only two ways: a store gets two spellings
-//! of a name, such as `api-key` and `api_key`, or an app gets a new binding. A conflict that exists already blocks
-//! nothing, and neither does one that a deletion uncovers.
+//! of a name, such as `api-key` and `api_key`, or an app gets a new binding. A conflict among the same secrets
+//! that exists already blocks nothing, and neither does one that a deletion uncovers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -98,7 +98,11 @@ fn check_variables(
 ) -> Verdict<()> {
     for variable in variables.into_iter().filter(|variable| variable.status == Status::Conflict) {
         let before = view.state.variable(consumer, &variable.name)?;
-        let is_old = view.state.app(consumer)?.is_some() && before.is_some_and(|old| old.status == Status::Conflict);
+        let has_all = |old: &Variable<BoundSecret>| {
+            variable.contenders().all(|new| old.contenders().any(|old| old.secret.id == new.secret.id))
+        };
+        let is_old = view.state.app(consumer)?.is_some()
+            && before.is_some_and(|old| old.status == Status::Conflict && has_all(&old));
         if !is_old && after.app(consumer)?.is_some() {
             // The caller may not see the app or its other stores, so the error names only the spellings.
             let spellings: BTreeSet<_> = variable.contenders().map(|source| &source.name).collect();
