@@ -46,6 +46,8 @@ spec:
       {{- include "cinnabar.podSettings" (merge (dict "defaults" $defaults "ids" $ids) $component) | nindent 6 }}
       # The pod's pause process then reaps the children of a recipe that was killed.
       shareProcessNamespace: true
+      # After SIGTERM, the rotator finishes its current rotations.
+      terminationGracePeriodSeconds: 600
       {{- with $values.extraInitContainers }}
       initContainers: {{- include "cinnabar.more" . }}
       {{- end }}
