@@ -325,7 +325,7 @@ groups:
         annotations:
           summary: 'No scheduled backup is reported.'
           description: >-
-            No control node has reported a backup for 15 minutes. Configure [backups] on all of them, and check the log on the leader. See
+            No control node has reported a backup for 15 minutes. Check [backups] on all of them, and check the log on the leader. See
             docs/operations/backup.md.
           first_command: 'on the leader: journalctl -u cinnabar-control -g "backup failed"'
       - alert: CinnabarKeyJobStuck

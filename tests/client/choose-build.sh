@@ -11,7 +11,8 @@ choose_build() {
     done
 
     case "$* " in
-        "control "* | "edge "* | "dev "* | "init "* | "join "* | "cluster init "* | "gateway "* | "token recover "*) build=full ;;
+        "control "* | "edge "* | "dev "* | "init "* | "join "* | "gateway "* | "token recover "*) build=full ;;
+        "cluster init "* | "cluster take-over "*) build=full ;;
         "audit verify "* | "backup verify "* | "backup restore "* | *" --from-data "* | "config "*"--role "[ce]*) build=full ;;
         *) build=client ;;
     esac

@@ -96,7 +96,7 @@ class Company(Fleet):
     def create(self, apps: int) -> None:
         self.run("init", "--dir", "first", "--name", "control", "--advertise", "127.0.0.1", *choose_addresses())
         config = self.folder / "first/control.toml"
-        config.write_text(config.read_text().split("[backups]")[0])
+        config.write_text(config.read_text().split("[backups]")[0] + '[backups]\nevery = "never"\n')
         self.start_control()
         self.dashboard = self.leader.settings["dashboard"]["listen"]
 

@@ -102,7 +102,7 @@ class Fleet(Cluster):
     def create(self, apps: int) -> None:
         self.run("init", "--dir", "first", "--name", "control", "--advertise", "127.0.0.1", *choose_addresses())
         config = self.folder / "first/control.toml"
-        config.write_text(config.read_text().split("[backups]")[0])
+        config.write_text(config.read_text().split("[backups]")[0] + '[backups]\nevery = "never"\n')
         self.start_control()
 
         self.run("account", "quota", "set", "--cluster-bytes", "2GiB")

@@ -64,13 +64,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("workers", "types seams runtime"),
     // The dashboard uses only a control node's public API, so it cannot bypass the API's rules.
     ("dashboard", "types seams wire import_file runtime audit_file pkce display"),
+    // It knows no command line, and reaches no cluster.
+    ("restore", "types seams seal state runtime keeper enrol feed storage consensus backup"),
     (
         "control",
         "types seams seal state oidc storage wire import_file runtime keeper enrol feed lookup lookup_server \
-         consensus backup",
+         consensus backup restore",
     ),
-    // It knows no command line, and reaches no cluster.
-    ("restore", "types seams seal state runtime keeper enrol feed consensus backup control audit_file"),
     ("edge", "types seams seal state storage table wire runtime keeper enrol feed lookup lookup_server workers"),
     ("client", "types disk wire"),
     // Reads keys from an edge like any other consumer, so it needs no crate that holds keys or state.
@@ -86,8 +86,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     // Commands that need keys or the formats of the state, which `cli` must not have.
     (
         "node_admin",
-        "types seams seal state wire runtime keeper enrol feed consensus backup control restore audit_file client \
-         cli_core",
+        "types seams seal state storage wire runtime keeper enrol feed consensus backup control restore audit_file \
+         client cli_core",
     ),
     ("startup", "types seams seal state runtime keeper enrol feed edge cli_core"),
     // Starts in-process nodes. A separate crate, because both the binary and the benches use it.

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditEntryLine, AuditLine, AuditSignerLine};
 use consensus::{AuditCut, ExportFormat, audit_head_signing_bytes};
 use feed::SigningKey;
-use restore::audit_export::{Checked, Checker};
+use node_admin::audit::export::{Checked, Checker};
 use seams::sim::SimEntropy;
 use state::{AuditEntry, AuditOutcome, AuditPrincipal, CommandKind, Origin};
 use types::{Hash, LogIndex, NodeId, Position, UnixMillis};

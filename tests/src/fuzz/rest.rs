@@ -319,6 +319,7 @@ impl Node {
         write("data/founding", &bootstrap.encode().expect("the bootstrap data"));
 
         let mut config = ControlConfig::default();
+        config.backups.every = runtime::config::DurationOrNever::NEVER;
         config.node.id = Some(id);
         config.node.cluster = Some(cluster);
         config.node.data_dir = path("data");

@@ -88,16 +88,6 @@ pub async fn save_from_data(fleet: &Fleet, node: &str) -> String {
     backup
 }
 
-async fn restore_in_place(fleet: &mut Fleet, node: &str, backup: &str) {
-    fleet.lose_disk(node);
-    let config = text(&fleet.config(node));
-    fleet
-        .cli
-        .ok(&["backup", "restore", backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())])
-        .await;
-    fleet.start_node(node).await;
-}
-
 /// Corrupts the logs of all followers, and follows the guide on quorum loss.
 pub async fn recover_from_the_only_intact_voter(voters: usize) {
     let mut fleet = start_cluster(voters, 1, "").await;
@@ -126,7 +116,7 @@ pub async fn recover_from_the_only_intact_voter(voters: usize) {
     assert_eq!(hash_corrupt(&fleet), before);
 
     let backup = save_from_data(&fleet, &intact).await;
-    restore_in_place(&mut fleet, &intact, &backup).await;
+    super::restores::restore_node(&mut fleet, &intact, &[&backup]).await;
     until_healthy(&fleet).await;
     until_served_fresh(&fleet, "edge-1", b"one").await;
 }

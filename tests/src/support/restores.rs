@@ -7,28 +7,56 @@ use crate::{
     support::fleet::{contexts, text},
 };
 
-/// Kills `node`, moves its data to `NODE.old`, and starts it from a restore with these arguments.
-pub async fn restore_node(fleet: &mut Fleet, node: &str, arguments: &[&str]) -> Run {
+/// Kills `node`, moves its data to `NODE.old`, and starts it on hold from a restore with these arguments.
+pub async fn restore_on_hold(fleet: &mut Fleet, node: &str, arguments: &[&str]) -> Run {
     fleet.kill(node);
     let old = fleet.data(node).with_extension("old");
     if old.exists() {
         fs::remove_dir_all(&old).unwrap();
     }
-    fs::rename(fleet.data(node), old).unwrap();
+    if fleet.data(node).exists() {
+        fs::rename(fleet.data(node), old).unwrap();
+    }
 
     let [config, key] = [fleet.config(node), fleet.recovery_key()].map(|path| text(&path));
     let run = fleet
         .cli
         .ok(&[&["backup", "restore", "--config", &config, "--recovery-key-file", &key], arguments].concat())
         .await;
-    fleet.start_node(node).await;
+    fleet.launch(node);
+    fleet.until_health(node, "/livez", 200).await;
     run
+}
+
+/// Runs `cluster take-over` once, with its plan as JSON.
+pub async fn try_take_over(fleet: &Fleet, node: &str, options: &[&str]) -> Run {
+    let [config, key] = [fleet.config(node), fleet.recovery_key()].map(|path| text(&path));
+    let command =
+        ["--format", "json", "cluster", "take-over", "--config", &config, "--recovery-key-file", &key, "--yes"];
+    fleet.cli.try_run(&[&command, options].concat()).await
+}
+
+/// Takes over as soon as the edges have stopped hearing from the former cluster.
+pub async fn take_over(fleet: &mut Fleet, node: &str, options: &[&str]) -> Run {
+    let run = until("the take-over", async || {
+        let run = try_take_over(fleet, node, options).await;
+        if run.code == 0 { Ok(run) } else { Err(format!("{run:?}")) }
+    })
+    .await;
+    fleet.until_health(node, "/readyz", 200).await;
+    run
+}
+
+/// Restores `node` with these arguments and takes over, with operator access confirmed. Returns the take-over's output.
+pub async fn restore_node(fleet: &mut Fleet, node: &str, arguments: &[&str]) -> Run {
+    restore_on_hold(fleet, node, arguments).await;
+    take_over(fleet, node, &["--confirm-access"]).await
 }
 
 /// Continues in a new generation from `node`'s own data, as the guide on rollbacks does.
 pub async fn restore_from_data(fleet: &mut Fleet, node: &str) -> Run {
     let old = text(&fleet.data(node).with_extension("old"));
-    restore_node(fleet, node, &["--from-data", &old, "--stop-former-nodes"]).await
+    restore_node(fleet, node, &["--from-data", &old]).await
 }
 
 /// Waits until `node` issues with the CA of this number, drops all others, and makes the operator trust it.

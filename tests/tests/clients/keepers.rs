@@ -9,6 +9,7 @@ use tests::{
     support::{
         fleet::{config_value, log, text, until_all_unreachable},
         private_keys::{decrypt_keys, find_plaintext_keys},
+        restores::restore_node,
     },
 };
 
@@ -222,16 +223,8 @@ async fn heavy_node_keys_survive_interrupted_keeper_migration() {
     // A restore writes only encrypted keys. It replaces the CA, so both nodes renew their certificates with in-memory
     // keys.
     let backup = text(&fleet.dir().join("all.cbsnap"));
-    let config = text(&fleet.config("control-1"));
     fleet.cli.ok(&["backup", "save", &backup]).await;
-    fleet.kill("control-1");
-    fleet.lose_disk("control-1");
-    fleet
-        .cli
-        .ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())])
-        .await;
-
-    fleet.start_node("control-1").await;
+    restore_node(&mut fleet, "control-1", &[&backup]).await;
     until("the new CA to issue certificates to all nodes", async || {
         let shown = fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json();
         if shown["authorities"][0]["number"] == 2 && shown["behind"] == serde_json::json!([]) {

@@ -20,6 +20,7 @@ use tests::{
     support::{
         api::text,
         manual::{find_block, find_commands},
+        restores::restore_node,
     },
 };
 
@@ -518,38 +519,15 @@ async fn heavy_rotator_recovers_after_backups_are_restored() {
     let lost = fixture.assert_only_login().await;
     drop(rotator);
 
-    // Restore Cinnabar to a backup from before the last rotation.
-    fixture.fleet.kill("control-1");
-    fixture.fleet.lose_disk("control-1");
-    let file = fixture.fleet.config("control-1");
-    let temporary_address = fixture.ports.claim().unwrap();
-    let restore = format!(
-        "cinnabar backup restore backup --config {file:?} --recovery-key-file {:?} 2>&1",
-        fixture.fleet.recovery_key()
-    );
-    assert!(fixture.run(&restore).await.contains("restore.md#rotated-passwords"));
-
-    // Run the rotator once while the control node listens on an address that the edge does not know.
-    let original_config = fs::read_to_string(&file).unwrap();
-    fs::write(
-        &file,
-        original_config.replacen(&fixture.fleet.address("control-1").to_string(), &temporary_address.to_string(), 1),
-    )
-    .unwrap();
-    fixture.fleet.start_node("control-1").await;
-    fixture
-        .run(&format!(
-            "cp {:?} rotator-ca.pem; {RUN} --once --control {temporary_address}",
-            fixture.fleet.data("control-1").join("identity/ca.pem")
-        ))
-        .await;
-
-    fixture.fleet.stop("control-1").await;
-    fs::write(&file, original_config).unwrap();
-    fixture.fleet.start_node("control-1").await;
-    fixture.run("cinnabar whoami").await;
+    // Restore a backup from before the last rotation. The edge has the password, but not the name of its user.
+    let backup = fixture.home_path("backup").display().to_string();
+    let plan = restore_node(&mut fixture.fleet, "control-1", &[&backup]).await.json();
+    assert!(plan["to_check"].to_string().contains("is paused"), "{plan}");
+    let ca = fixture.fleet.data("control-1").join("identity/ca.pem");
+    fixture.run(&format!("cinnabar whoami; cp {ca:?} rotator-ca.pem; {}", guide_step("resume"))).await;
 
     let rotator = fixture.spawn("rotator", RUN);
+    fixture.run(&format!("{ROTATE} --wait")).await;
     fixture.retire_old_users().await;
     fixture.wait_for_users("current unmanaged", &[&lost]).await;
     until("the service to switch", async || {

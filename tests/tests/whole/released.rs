@@ -133,8 +133,7 @@ async fn old_data_survives_raising_the_feature_level() {
 
         // Restoring the release's backup returns the cluster to the minimum level and the older value, and the edge must follow.
         control.kill();
-        cluster.restore_backup("state.cbsnap").await;
-        let control = cluster.start_control().await;
+        let control = cluster.restore_backup("state.cbsnap").await;
         assert_eq!(cluster.read_level().await, FEATURE_LEVEL_MIN);
         wait_for_old_values(&release, &cluster).await;
 
@@ -142,8 +141,7 @@ async fn old_data_survives_raising_the_feature_level() {
         cluster.save_backup("raised.cbsnap").await;
         write_and_undelete(&cluster).await;
         control.kill();
-        cluster.restore_backup("raised.cbsnap").await;
-        let _restored = cluster.start_control().await;
+        let _restored = cluster.restore_backup("raised.cbsnap").await;
         wait_for_old_values(&release, &cluster).await;
     }
 }

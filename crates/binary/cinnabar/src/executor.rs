@@ -1,6 +1,6 @@
 //! Runs a command on as many threads as it needs, and with the right handling of signals.
 
-use cli_core::{AuditCommand, Command, Failure, GetArgs, RotatorCommand, ServerCommand, WorkerCommand};
+use cli_core::{AuditCommand, BackupCommand, Command, Failure, GetArgs, RotatorCommand, ServerCommand, WorkerCommand};
 use runtime::signals::{self, Hangup};
 use tokio::runtime::{Builder, Runtime};
 
@@ -26,6 +26,7 @@ fn choose_hangup(command: &Command) -> Option<Hangup> {
         Command::Render(arguments) => arguments.watch,
         Command::Rotator(RotatorCommand::Run(arguments)) => !arguments.once,
         Command::Audit(AuditCommand::Export(arguments)) if arguments.cursor_file.is_some() => true,
+        Command::Backup(BackupCommand::Save(arguments)) if arguments.is_to_directory() && !arguments.once => true,
         _ if crate::server_commands::find_machine(command).is_some() => false,
         _ => return None,
     };

@@ -41,6 +41,9 @@ async fn dispatch_command(global: &Global, command: Command, passed: PassedSocke
             Ok(())
         }
         Command::Cluster(ClusterCommand::Init(arguments)) => Box::pin(init::run(global, &arguments)).await,
+        Command::Cluster(ClusterCommand::TakeOver(arguments)) => {
+            Box::pin(node_admin::take_over::run(global, &arguments)).await
+        }
         Command::Node(NodeCommand::Leave { config }) => Box::pin(leave::run(global, &config)).await,
         Command::Token(TokenCommand::Recover { recovery_key_file, control, ca }) => {
             recover::run(global, recovery_key_file.as_deref(), control.zip(ca)).await

@@ -34,6 +34,7 @@ pub(crate) fn find_machine(command: &Command) -> Option<&'static str> {
         Command::Dev(_)
         | Command::Server(ServerCommand::Gateway(_))
         | Command::Token(TokenCommand::Recover { .. })
+        | Command::Cluster(ClusterCommand::TakeOver(_))
         | Command::Audit(AuditCommand::Verify(_))
         | Command::Backup(BackupCommand::Verify(_)) => Some("any Linux machine"),
 

@@ -227,6 +227,7 @@ impl Dir<'_> {
     fn configure_control(&self, file: &Path, number: u16, voters: u16) -> Result<ControlConfig> {
         let name = format!("control-{}", number + 1);
         let mut control = ControlConfig { log: quiet_log(), ..ControlConfig::default() };
+        control.backups.every = runtime::config::DurationOrNever::NEVER;
         if file.exists() {
             control = config::load(file)?;
         } else {

@@ -1,14 +1,15 @@
 //! Runs `audit verify`, which checks offline that an exported audit log has not been altered.
 
+pub mod export;
 mod from_data;
 
 use std::path::PathBuf;
 
 use cli_core::{AuditExport, AuditVerify, Failure, Global, Output};
-use restore::audit_export::{Checked, Checker, LogHead, check_file, parse_signer};
 use serde::Serialize;
 
-use crate::{blocking::run_blocking, failure::to_failure};
+use self::export::{Checked, Checker, LogHead, check_file, parse_signer};
+use crate::blocking::run_blocking;
 
 /// The exporting node describes itself with these fields of the first line, and does not sign them.
 const UNSIGNED_FIELDS: [&str; 3] = ["node_name", "held_from", "signers"];
@@ -56,14 +57,9 @@ fn parse_head(text: &str) -> Result<LogHead, Failure> {
 
 fn verify(global: &Global, arguments: &AuditVerify) -> Result<(), Failure> {
     let expected_head = arguments.head.as_deref().map(parse_head).transpose()?;
-    let pinned = arguments
-        .signers
-        .iter()
-        .map(|text| parse_signer("--signer", text))
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(to_failure)?;
+    let pinned = arguments.signers.iter().map(|text| parse_signer("--signer", text)).collect::<Result<Vec<_>, _>>()?;
 
-    let checked = check_file(&arguments.file, Checker::new(expected_head, pinned), drop).map_err(to_failure)?;
+    let checked = check_file(&arguments.file, Checker::new(expected_head, pinned), drop)?;
     print(global, arguments.file.display().to_string(), checked)
 }
 

@@ -146,18 +146,13 @@ fn verify_directory(out: Output, arguments: &BackupVerify, key: Option<&Decrypti
     };
     let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))
         .map_err(to_failure)?;
-    let request = directory::Request { dir: &arguments.file, recovery, origin, at: None, history: None };
+    let request = directory::Request { dir: &arguments.file, recovery, origin, at: None };
     let found = directory::select(&request).map_err(failed)?;
-    found.to_check.iter().for_each(|note| out.warn(note));
     if !found.skipped.is_empty() {
         return Err(Failure::failed(found.skipped.join("\n  ")));
     }
 
-    out.say(&format!(
-        "the directory holds {} audit entries, and revocations are known up to {}",
-        found.count_audit_entries(),
-        runtime::date(found.known_until.get())
-    ));
+    out.say(&format!("the log continues the newest backup up to {}", runtime::date(found.known_until.get())));
     Ok(found.newest)
 }
 

@@ -9,6 +9,7 @@
 //! | `node leave` | [`leave`] |
 //! | `audit verify` | [`audit`] |
 //! | `backup save` and `audit export` with `--from-data` | [`backups`] and [`audit`], which use `stopped` |
+//! | `cluster take-over` | [`take_over`] |
 //! | `token recover` | [`recover`] |
 //!
 //! **Invariant**: the recovery key never leaves the machine on which the command runs.
@@ -23,3 +24,4 @@ mod key_files;
 pub mod leave;
 pub mod recover;
 mod stopped;
+pub mod take_over;

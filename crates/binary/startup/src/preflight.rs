@@ -43,7 +43,8 @@ impl Preflight {
         });
 
         self.check_socket("lookups.unix.path", config.lookups.unix.as_ref().map(|unix| &*unix.path));
-        let backups = config.backups.every.duration().map(|_| &config.backups.folder);
+        let directory = config.backup_directory();
+        let backups = config.backups.every.duration().map(|_| &directory);
         self.check("backups.folder", backups, |path| Ok(check_writable(path)?));
 
         for node in &config.register {

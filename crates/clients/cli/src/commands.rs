@@ -5,6 +5,7 @@ mod accounts;
 mod apps;
 mod audit;
 mod authority;
+mod backup_copy;
 mod backups;
 mod bindings;
 mod cluster;
@@ -78,6 +79,9 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Role(command) => roles::run(session, command).await,
         Command::Token(command) => tokens::run(session, command).await,
         Command::Issuer(command) => issuers::run(session, command).await,
+        Command::Backup(BackupCommand::Save(arguments)) if arguments.is_to_directory() => {
+            backup_copy::run(session, &arguments.file, arguments.once).await
+        }
         Command::Backup(BackupCommand::Save(arguments)) => {
             backups::save(session, &arguments.file, arguments.force).await
         }

@@ -44,7 +44,7 @@ pub use app::{AppAccess, AppCommand, AppCreate, AppDelete, AppExport, AppPromote
 pub use apply::ApplyArgs;
 pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify};
 pub use backup::{BackupCommand, BackupRecover, BackupRestore, BackupSave, BackupVerify, FromData};
-pub use cluster::{CaCommand, ClusterCommand, ClusterInit};
+pub use cluster::{CaCommand, ClusterCommand, ClusterInit, TakeOver};
 pub use environment::{EnvironmentCommand, EnvironmentSet, PlaceArgs};
 pub use exec::{EdgeArgs, ExecArgs, NameArgs, OnChange, RenderArgs};
 pub use issuers::{IssuerCommand, IssuerCreate, IssuerOptions, LoginArgs, RuleCommand, RuleCreate};

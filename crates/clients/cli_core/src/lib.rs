@@ -50,8 +50,8 @@ pub use grammar::{
     NameArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, PlaceArgs, PlanArgs, QuotaCommand, QuotaSet,
     References, RemoteArgs, RenderArgs, ReviewArgs, RoleCommand, RollbackTarget, RolloutCommand, RotateCommand,
     RotateKek, RotateRoot, RotatorCommand, RotatorRunArgs, RuleCommand, RuleCreate, SecretArgs, SecretCommand,
-    SecretsStoreCommand, ServerArgs, ServerCommand, SourceArgs, StagingArgs, SteerArgs, StoreCommand, TokenCommand,
-    TreeArgs, UnbindArgs, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
+    SecretsStoreCommand, ServerArgs, ServerCommand, SourceArgs, StagingArgs, SteerArgs, StoreCommand, TakeOver,
+    TokenCommand, TreeArgs, UnbindArgs, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use near_names::suggest_near_names;

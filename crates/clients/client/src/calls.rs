@@ -22,8 +22,9 @@ use wire::{
 use crate::{Client, ClientError, client::CallPolicy};
 
 /// These calls may be slow to respond, so a single attempt gets the client's whole timeout.
-const SLOW_CALLS: [&str; 8] = [
+const SLOW_CALLS: [&str; 9] = [
     "access.preview",
+    "backups.take_over",
     "cluster.add",
     "cluster.promote",
     "cluster.remove",

@@ -307,6 +307,10 @@ impl Client {
                 ),
             };
 
+            if error.reason == wire::reason::POSITION_LOST {
+                self.forget_position();
+            }
+
             // If this attempt was slow, double the time limit for the next one. An attempt counts as slow after half of
             // the limit, because a server returns its own timeout error before the limit is reached.
             if started.elapsed() > silence_limit / 2 {

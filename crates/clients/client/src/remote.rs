@@ -89,6 +89,13 @@ impl Client {
         }
     }
 
+    /// Lets later lookups succeed after a restore has discarded the position that they would require.
+    pub(crate) fn forget_position(&self) {
+        if let Some(remote) = self.remote() {
+            *remote.newest.lock() = None;
+        }
+    }
+
     pub(crate) fn raise_freshness(&self, freshness: &mut Option<v1::Freshness>) {
         if let Some(newest) = self.remote().and_then(|remote| *remote.newest.lock()) {
             let wanted = &mut freshness.get_or_insert_default().min_position;

@@ -9,8 +9,7 @@ pub const NOT_SERVING: (&str, &str, &str) = (
     "The node has had no quorum since startup or for longer than the lease, has a stalled disk, is lagging, or is \
      not a member. Edges keep serving their replicas.",
     "On the node, `curl -s 127.0.0.1:7401/readyz` shows the cause. Fix a stalled disk or link, and start missing \
-     voters with their data. If their disks are lost, stop a surviving node, run `cinnabar backup save BACKUP \
-     --from-data DIR --config FILE` and restore that backup.",
+     voters with their data. If their disks are lost, see \"Restore a cluster\" in the manual.",
 );
 pub const UNREACHABLE: (&str, &str, &str) = (
     "control_unreachable",
@@ -31,8 +30,8 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
     match kind {
         FindingKind::Unspecified => "This version does not recognise the finding: upgrade `cinnabar`.",
         FindingKind::NoMajority =>
-            "Start the missing voters with their data, or fix the network. If their disks are lost, stop a surviving \
-             node, run `cinnabar backup save BACKUP --from-data DIR --config FILE` and restore that backup.",
+            "Start the missing voters with their data, or fix the network. If their disks are lost, see \"Restore \
+             a cluster\" in the manual.",
         FindingKind::WritesStalled =>
             "Let a large transfer finish, or fix the disks or links: `curl -s 127.0.0.1:7401/readyz` on each voter \
              shows which. If only the leader is affected and the others have a quorum, run `systemctl kill -s KILL \
@@ -70,12 +69,12 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
              'Recover from corruption or divergence' in the manual.",
         FindingKind::HistoryLost =>
             "Stop the control nodes, and run `cinnabar backup restore --from-data` with the recovery key. See \
-             'Recover from a rollback' in the manual.",
+             'Restore a cluster' in the manual.",
         FindingKind::FormerNodesRunning =>
             "On each former node, run `systemctl disable --now cinnabar-control`. Then delete the file former-nodes in \
              the restored node's data directory.",
         FindingKind::RevocationUndone =>
-            "Run `cinnabar consumer token revoke CONSUMER ID` for each, and look for other lost revocations.",
+            "Revoke or remove each again, for example with `cinnabar consumer token revoke CONSUMER ID`.",
         FindingKind::EdgeDiverged =>
             "If this lasts for a minute, rejoin the node. If many are affected, see 'Recover from corruption or \
              divergence' in the manual.",
@@ -92,7 +91,7 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
              shows the nodes behind it. Add a second relay to their `control.relays`",
         FindingKind::EdgeSilent =>
             "On the edge, check `journalctl -u cinnabar-edge -n 20` and start the service. If it is permanently gone, \
-             run `cinnabar node remove NODE`. If it follows an earlier restore, restore again with --supersede.",
+             run `cinnabar node remove NODE`.",
         FindingKind::EdgeBehind =>
             "On the node, check `curl -s 127.0.0.1:7501/readyz` and `journalctl -u cinnabar-edge -g problem`. For a \
              relay, use port 7611 and the unit cinnabar-relay.",

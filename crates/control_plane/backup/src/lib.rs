@@ -44,6 +44,7 @@
 //! 5      n    ciphertext (`seal::BackupSealer`), associated data: SHA-256 of bytes 0 to 19+n of the file
 //! 5+n    4    CRC of bytes 0 to 4+n
 //!             plaintext: records in ascending key order, each: key length 4, value length 4, key, value
+//!             from feature level 12, the Workers' scripts follow (`pieces.rs`)
 //!
 //! footer
 //! 0      1    3
@@ -68,6 +69,8 @@ mod audit;
 mod excerpt;
 pub mod fixture;
 mod format;
+mod log;
+mod pieces;
 mod read;
 mod verify;
 mod write;
@@ -80,11 +83,12 @@ use std::io;
 pub use audit::{UnprovenAudit, open_audit};
 pub use excerpt::open_excerpt;
 pub use format::Header;
+pub use log::{LogRun, Replayed, replay_log};
 pub use read::{BackupReader, Chunk};
 pub use seal::Recipient;
 use seal::SealError;
 pub use verify::{
-    CheckedBackup, Contents, KeyEpochs, OpenedBackup, Origin, check, key_epochs, open, unwrap_backup_key,
+    CheckedBackup, Contents, KeyEpochs, OpenedBackup, Origin, check, key_epochs, open, open_with, unwrap_backup_key,
 };
 pub use write::{Draft, Identity, Sign, Sink};
 
@@ -118,6 +122,8 @@ pub enum BackupError {
     Record(#[from] state::RecordError),
     #[error("the backup's {what} does not match its header: use another copy")]
     Differs { what: &'static str },
+    #[error("cannot apply the commands in the log file")]
+    Replay(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The signature, or the chain of signer sets that leads to it, is invalid.
     #[error("the backup is not signed by the cluster's control nodes")]
     Unsigned(#[source] Box<feed::VerifyError>),

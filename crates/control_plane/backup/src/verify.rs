@@ -10,6 +10,7 @@ use seal::{BackupKey, BackupOpener, KekName, NodeKeyPair, Recipient};
 use super::{
     BackupError, BackupReader,
     format::{self, Header, RecordsHash},
+    pieces::{Joiner, SCRIPT},
 };
 
 /// A backup with valid checksums. Its header and signature are not authenticated until it is opened.
@@ -66,6 +67,8 @@ pub struct OpenedBackup {
     pub checked: CheckedBackup,
     pub state: State,
     pub contents: Contents,
+    /// The scripts of the state's Workers.
+    pub scripts: Vec<Bytes>,
     /// The recipient whose envelope opened the backup.
     pub opened_as: Recipient,
     /// The hash of the first signer set, which is the signature's root of trust. It differs in a forged backup.
@@ -81,22 +84,34 @@ pub struct OpenedBackup {
 /// # Errors
 /// [`BackupError`]: every variant except [`BackupError::NoSigner`] is possible.
 pub fn open(source: impl Read, key: &NodeKeyPair, origin: Origin) -> Result<OpenedBackup, BackupError> {
-    let mut reader = BackupReader::open(source)?;
-    let header = reader.header().clone();
-    let (opened_as, backup_key) = unwrap_backup_key(&header, key)?;
+    let reader = BackupReader::open(source)?;
+    let unwrapped = unwrap_backup_key(reader.header(), key)?;
+    open_with(reader, unwrapped, &[origin])
+}
 
+/// Like [`open`], with the result of [`unwrap_backup_key`]. One of `origins` must hold.
+pub fn open_with(
+    mut reader: BackupReader<impl Read>,
+    (opened_as, backup_key): (Recipient, BackupKey),
+    origins: &[Origin],
+) -> Result<OpenedBackup, BackupError> {
+    let header = reader.header().clone();
     let mut records = Vec::new();
+    let mut scripts = Joiner::default();
     let chunks = decrypt_records(&mut reader, &backup_key, &mut |key, value| {
-        records.push((key.clone(), Bytes::copy_from_slice(value)));
+        if !scripts.add(SCRIPT, key, value) {
+            records.push((key.clone(), Bytes::copy_from_slice(value)));
+        }
     })?;
 
     let contents = check_and_count_records(&records)?;
     let state = State::from_records(records)?;
     ensure_matches(state.state_root() == header.state_root, "state root")?;
-    let anchor = authenticate(&state, &header, reader.signed(), origin)?;
+    let proofs = origins.iter().map(|origin| Ok((authenticate(&state, &header, reader.signed(), *origin)?, *origin)));
+    let (anchor, origin) = proofs.reduce(Result::or).unwrap_or(Err(BackupError::Differs { what: "origin" }))?;
 
     let checked = CheckedBackup { length: reader.length().unwrap_or_default(), chunks, header };
-    Ok(OpenedBackup { checked, state, contents, opened_as, anchor, origin })
+    Ok(OpenedBackup { checked, state, contents, scripts: scripts.into_contents(), opened_as, anchor, origin })
 }
 
 pub(super) const fn ensure_matches(matches: bool, what: &'static str) -> Result<(), BackupError> {

@@ -32,14 +32,15 @@ pub struct Draft {
 }
 
 pub(super) enum Content {
-    State(Box<State>),
+    /// The state, and the pieces of its scripts.
+    State(Box<State>, Vec<(Key, Bytes)>),
     Records(Vec<(Key, Bytes)>),
 }
 
 impl Content {
     fn records(&self) -> Box<dyn Iterator<Item = (Key, Bytes)> + '_> {
         match self {
-            Self::State(state) => Box::new(state.records()),
+            Self::State(state, scripts) => Box::new(state.records().chain(scripts.iter().cloned())),
             Self::Records(records) => Box::new(records.iter().cloned()),
         }
     }
@@ -59,7 +60,22 @@ impl Draft {
         entropy: &dyn Entropy,
         sign: &Sign<'_>,
     ) -> Result<Self, BackupError> {
-        Self::prepare_content(&state.clone(), Content::State(state.into()), identity, entropy, sign)
+        Self::prepare_with_scripts(state, &|_| None, identity, entropy, sign)
+    }
+
+    /// Like [`Draft::prepare`], and includes the Workers' scripts that `read_script` finds. Below feature level 12, the
+    /// format has no room for them.
+    pub fn prepare_with_scripts(
+        state: State,
+        read_script: &dyn Fn(types::Hash) -> Option<Bytes>,
+        identity: Identity,
+        entropy: &dyn Entropy,
+        sign: &Sign<'_>,
+    ) -> Result<Self, BackupError> {
+        let hashes = if state.has_recovery_copies()? { state.worker_scripts()? } else { Default::default() };
+        let scripts = hashes.into_iter().filter_map(|hash| Some((hash, read_script(hash)?))).collect();
+        let content = Content::State(state.clone().into(), crate::pieces::split_scripts(&scripts));
+        Self::prepare_content(&state, content, identity, entropy, sign)
     }
 
     pub(super) fn prepare_content(

@@ -91,6 +91,15 @@ pub trait Engine: Send + Sync + 'static {
     /// [`ReadError::Stopped`], or [`ReadError::Unavailable`] if the file cannot be written or the deadline passes.
     fn snapshot(&self) -> BoxFuture<'_, Result<(), ReadError>>;
 
+    /// Reads the encoded commands above `after`, up to the applied index `last`. Returns `None` if the log has dropped
+    /// some of them, or if they exceed `bytes_max`.
+    fn read_commands(
+        &self,
+        after: types::LogIndex,
+        last: types::LogIndex,
+        bytes_max: usize,
+    ) -> BoxFuture<'_, Option<Vec<(types::LogIndex, Bytes)>>>;
+
     /// Returns the wall clocks of the voters, which this node reads once a second, and how its own clock compares with
     /// them.
     fn clocks(&self) -> Clocks;
@@ -258,6 +267,15 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
 
     fn snapshot(&self) -> BoxFuture<'_, Result<(), ReadError>> {
         Box::pin(self.write_snapshot_now())
+    }
+
+    fn read_commands(
+        &self,
+        after: types::LogIndex,
+        last: types::LogIndex,
+        bytes_max: usize,
+    ) -> BoxFuture<'_, Option<Vec<(types::LogIndex, Bytes)>>> {
+        Box::pin(self.log.read_commands(after.get() + 1..last.get() + 1, bytes_max))
     }
 
     fn clocks(&self) -> Clocks {

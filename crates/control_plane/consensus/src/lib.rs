@@ -92,6 +92,6 @@ pub use openraft::AsyncRuntime as Runtime;
 pub use options::{Applied, Bootstrap, IntegrityOptions, Limits, Options, Timing};
 pub use peer::{PeerError, PeerRpc, PeerTransport, Unconnected};
 pub use salvage::{LogCorruption, Salvaged, salvage};
-pub use seed::seed;
+pub use seed::{read_seed, seed};
 pub use storage::Drive;
 pub use store::list_corrupt_files;

@@ -165,6 +165,30 @@ impl<R: Runtime> RaftLog<R> {
         Ok(records.first().map(|(index, record)| storage::log::entry_crc(*index, record)))
     }
 
+    /// See [`Engine::read_commands`](crate::Engine::read_commands).
+    pub(crate) async fn read_commands(
+        &self,
+        mut range: std::ops::Range<u64>,
+        mut bytes_left: usize,
+    ) -> Option<Vec<(types::LogIndex, Bytes)>> {
+        let mut commands = Vec::new();
+        while !range.is_empty() {
+            let entries = self.read(range.start, range.end, READ_BYTES_MAX).await.ok()?;
+            if entries.first()?.log_id.index != range.start {
+                return None;
+            }
+            range.start += entries.len() as u64;
+
+            for entry in entries {
+                if let openraft::EntryPayload::Normal(proposal) = entry.payload {
+                    bytes_left = bytes_left.checked_sub(proposal.0.len())?;
+                    commands.push((types::LogIndex::new(entry.log_id.index), proposal.0));
+                }
+            }
+        }
+        Some(commands)
+    }
+
     /// Returns the last purged entry.
     pub(crate) fn purged(&self) -> io::Result<Option<LogId>> {
         let note = self.reader.purge_note();

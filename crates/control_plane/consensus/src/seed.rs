@@ -43,3 +43,10 @@ pub fn seed(disk: Arc<dyn Disk>, dir: &Path, voter: NodeId, address: &str, state
     snapshots.write(&position, state)?;
     disk.sync_dir(dir)
 }
+
+/// Reads the state that [`seed`] has written to `dir`. Blocks.
+pub fn read_seed(disk: Arc<dyn Disk>, dir: &Path) -> io::Result<State> {
+    let snapshots = Snapshots::open(disk, &dir.join("snapshots"), dir.join("incoming"), SnapshotCoverage::new())?;
+    let missing = || io::Error::new(io::ErrorKind::NotFound, format!("{} has no intact state", dir.display()));
+    Ok(snapshots.load_newest()?.ok_or_else(missing)?.1)
+}

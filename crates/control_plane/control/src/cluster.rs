@@ -8,6 +8,7 @@ pub(crate) mod elections;
 pub(crate) mod enrol;
 pub(crate) mod former;
 pub(crate) mod hand_over;
+pub(crate) mod hold;
 pub(crate) mod holders;
 pub(crate) mod integrity;
 pub(crate) mod issuers;

@@ -68,6 +68,10 @@ pub(crate) struct Parts {
     pub(crate) enrolment: Enrolment,
     pub(crate) publisher: Arc<Publisher>,
     pub(crate) history: Arc<HistoryGuard>,
+    /// Set on a restored node that has not taken over yet.
+    pub(crate) hold: Option<Arc<crate::cluster::hold::Held>>,
+    /// Set on a restored node, also after its take-over.
+    pub(crate) voucher: Option<restore::hold::Voucher>,
     pub(crate) succession: Succession,
     pub(crate) recent: Arc<RecentChanges>,
     /// The time when a leader was last confirmed, in milliseconds of the monotonic clock. At first, it is the time when

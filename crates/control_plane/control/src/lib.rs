@@ -47,12 +47,7 @@ mod request;
 
 pub use api::rest::forms::{Form as RestForm, Read as RestRead, forms as rest_forms};
 pub use audit::exported as exported_audit_entry;
-pub use backups::find_newer_backup;
 pub use cluster::bootstrap::BootstrapError;
-pub use cluster::{
-    lost_history::LostHistory,
-    succession::{FormerNode, write_former_nodes},
-};
 pub use node::options::{ControlObserver, ControlOptions};
 pub use node::{error::ControlError, level_file::describe_low_level, server::Control};
 pub use operations::{operation::Declaration, rpcs::rpcs};

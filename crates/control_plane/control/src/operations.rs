@@ -42,6 +42,7 @@ pub(crate) mod sessions;
 pub(crate) mod show;
 pub(crate) mod status;
 pub(crate) mod stores;
+mod take_over;
 mod token_copies;
 pub(crate) mod tokens;
 pub(crate) mod unused;

@@ -8,9 +8,6 @@ pub enum RestoreError {
     /// The options, or the files that they name, are wrong.
     #[error("{0}")]
     Usage(String),
-    /// An audit export does not exist.
-    #[error("{0}")]
-    NotFound(String),
     #[error("{0}")]
     Failed(String),
 }
@@ -27,8 +24,4 @@ impl RestoreError {
 
 pub(crate) fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> RestoreError {
     RestoreError::Failed(types::with_causes(&*error.into()))
-}
-
-pub(crate) fn misused(error: impl Into<Box<dyn Error + Send + Sync>>) -> RestoreError {
-    RestoreError::Usage(types::with_causes(&*error.into()))
 }

@@ -1,89 +1,65 @@
-//! Builds a new control node's data directory from a backup and the recovery key. That node then continues the cluster
-//! without the former control nodes.
+//! Writes the data directory of a restored control node, which starts [on hold](crate::hold).
 //!
-//! The restored state starts the next generation, above any revision that an edge may hold. The recovery key signs a
-//! statement that announces the generation, and edges abandon their current history only for such a statement. The new
-//! node is the only voter and the only signer. The former control nodes are marked as revoked: whatever happens to
-//! their machines, they must neither vote nor sign.
+//! The KEKs and the CA key are unwrapped with the recovery key, and wrapped again for the new node.
 //!
-//! The KEKs are unwrapped with the recovery key, and wrapped again for the new node. The same happens to the CA key,
-//! unless this is a new cluster. All later writes use new KEKs, which no former control node has. If the limit on key
-//! epochs leaves no room for a new KEK, the operator is told to rotate the old one later.
-//!
-//! [Revoked](crate::withdrawals) edges get none of the new epochs. Their revocations and the other withdrawals of
-//! access are applied last, as the first commands of the new generation.
-//!
-//! Edges may follow a generation and trust a CA that an older backup does not contain. So the newest backup of a
-//! [directory](crate::directory), or the one that `--supersede` names, supplies the CA, the nodes and the ids and
-//! numbers already used, but no secrets or tokens.
-//!
-//! `--new-cluster` creates a separate copy of a cluster that may still be running. The copy has a new CA and none of
-//! the former nodes. It keeps the cluster id, because all wrapped data keys and commitments are bound to it. The former
-//! edges can neither reach nor trust the new control plane.
+//! `--new-cluster` creates a separate copy of a cluster that may still be running, so it needs no hold. The copy has a
+//! new CA and none of the former nodes. It keeps the cluster id, because all wrapped data keys and commitments are bound
+//! to it.
 //!
 //! **Order**: Everything is decrypted and verified first. Next the root key file is created, unless it exists or the
 //! node has a keeper. The node's keys and the state follow, and finally the certificate, without which the node does
 //! not start. After an interruption, remove the data directory and run the command again.
 
-mod epochs;
-
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
-use consensus::{AuditLog, AuditOptions, AuditSink};
-use control::FormerNode;
 use enrol::{
     Issuer, Layout, Peers,
     identity::{Authority, OwnKeys, open_or_create_root_key, require_working_keepers},
 };
 use keeper::KeyStore;
 use runtime::{OsEntropy, RealClock, RealDisk, config::ControlConfig, write_checked_file};
-use seal::{NodePublicKey, RecoveryKey};
-use seams::{Clock, Disk};
+use seal::{KekName, NodePublicKey, OperatorToken, RecoveryKey};
+use seams::{Clock, Disk, Entropy as _};
 use state::{
-    AccessItem, AuditEntry, EnvelopeHolder, FEATURE_LEVEL_MAX, GenerationPlan, Key, Keyspace, NewGeneration, NewNode,
-    RESTORE_REVISION_GAP, ReplacementStatement, State, Statement as _, TypedKey, Write,
-    record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRecord, NodeRole, TrustRecord},
+    EnvelopeHolder, FEATURE_LEVEL_MAX, Grant, GrantScope, HoldStatement, Keyspace, NewNode, Role, State,
+    Statement as _, TypedKey, Write,
+    record::{AuthorityRecord, EnvelopeRecord, KekEpochRecord, NodeRole, OperatorTokenRecord},
 };
-use types::{ClusterId, Hash, NodeId, Position, Revision, UnixMillis};
+use storage::scripts::ScriptFiles;
+use types::{ClusterId, Hash, NodeId, Position, TokenId, UnixMillis};
 
 use crate::{
-    Notice, Options,
+    Options,
     error::{RestoreError, failed},
-    recovery_token::{self, RecoveryToken},
-    review::Review,
-    since::{self, Since},
+    generation::{Begun, Inputs, Unsigned, find_cluster, list_open_epochs},
+    hold::{self, Hold, Voucher},
+    names::list_keys,
     source::Source,
     withdrawals::Withdrawals,
 };
-use epochs::{open_epochs, replace_active_epochs, seal_epochs};
 
-/// What a restore has done, or would do in a dry run.
+/// Edges send their replicas to a held node for this long. That limits what a forgotten rehearsal can collect.
+const VOUCHER_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
+/// The lifetime of a clone's first token.
+const CLONE_TOKEN_LIFETIME: Duration = Duration::from_secs(86_400);
+/// Nodes may have joined since the backup, and edges reject a control node that has a known edge's id.
+const NODE_ID_GAP: u64 = 1_000_000;
+
+/// What a restore has done.
 pub struct Outcome {
     pub cluster: ClusterId,
     /// The id of the new control node.
     pub node: NodeId,
     /// The position of the restored state.
     pub restored: Position,
-    /// The time of the restored state's last change.
+    /// The log time of the restored state.
     pub restored_time: UnixMillis,
-    /// The first position of the new generation.
-    pub begins: Position,
     pub secrets: u64,
-    /// The hash of the new signer set.
-    pub signers: Hash,
     /// The hash of the first signer set, if nothing proves where the backup came from.
     pub unproven_signers: Option<Hash>,
-    pub is_from_directory: bool,
-    /// The position of the edge's replica that supplied the revocations of a lost history.
-    pub lost_until: Option<Position>,
-    /// Revocations are known up to this time.
-    pub known_until: UnixMillis,
-    /// When the new operator token expires.
-    pub token_expires: UnixMillis,
-    /// The name and expiry of each Super Administrator token in the backup that is still valid.
-    pub administrators: Vec<(String, Option<UnixMillis>)>,
-    pub review: Review,
+    /// What the operator should check.
+    pub notes: Vec<String>,
 }
 
 /// Fails unless the node's directory is empty and its keepers work. It needs no recovery key, so call it before you ask
@@ -93,128 +69,30 @@ pub fn check_destination(config: &ControlConfig) -> Result<(), RestoreError> {
     block_on(require_working_keepers(&KeyStore::control(config))).map_err(failed)
 }
 
-/// Restores into the data directory of `config`, which must have passed [`check_destination`] unless this is a dry run.
-pub fn run(
-    options: &Options,
-    config: &ControlConfig,
-    recovery: &RecoveryKey,
-    notify: &dyn Fn(Notice),
-) -> Result<Outcome, RestoreError> {
-    // Decrypt and verify the backups.
-    let opened = Source::open(notify, options, recovery)?;
+/// Restores into the data directory of `config`, which must have passed [`check_destination`].
+pub fn run(options: &Options, config: &ControlConfig, recovery: &RecoveryKey) -> Result<Outcome, RestoreError> {
+    let mut source = Source::open(options, recovery)?;
+    let node = RestoredNode::build(&source, config, recovery, options.new_cluster).map_err(failed)?;
+    source.terms.token = node.token.hash();
 
-    let cluster = opened.cluster;
-    let now = RealClock::new().wall();
-    let Since { followed, mut withdrawals, known_until } = since::gather(&opened, options, recovery)?;
-
-    // Build the new node in memory.
-    let plan = Plan {
-        config,
-        followed: &followed,
-        recovery,
-        new_cluster: options.new_cluster,
-        stops_former_nodes: options.stop_former_nodes,
-        is_dry_run: options.dry_run,
-        cluster,
-        now,
-    };
-    let new_node = build_node(&plan, &opened, &mut withdrawals).map_err(failed)?;
-    let generation = &new_node.generation;
-
-    // List who regains access, and what the operator must check by hand.
-    let to_check = list_manual_checks(config, &opened, withdrawals);
-    let review = Review::new(&opened.state, &generation.state, to_check, known_until, now).map_err(failed)?;
-    let administrators = recovery_token::list_administrators(&opened.state, &generation.state, now).map_err(failed)?;
-
-    // Write the data directory.
-    if !options.dry_run {
-        let store = KeyStore::control(config)
-            .with_new_keys(new_node.keys.encode_for_control())
-            .with_recovery_slot(recovery.public().opening);
-        let mut earlier_entries = opened.directory.iter().flat_map(|directory| directory.audit.read(recovery));
-        write_node(config, &Layout::control(config), &store, &new_node, &mut earlier_entries).map_err(|error| {
-            RestoreError::failed(format!(
-                "{error:#}. The data in {} is incomplete: remove it and restore again",
-                config.node.data_dir.display()
-            ))
-        })?;
-    }
+    node.write(&source, config, recovery).map_err(|error| {
+        let data = config.node.data_dir.display();
+        RestoreError::failed(format!("{error:#}. The data in {data} is incomplete: remove it and restore again"))
+    })?;
 
     Ok(Outcome {
-        cluster,
-        node: new_node.node,
-        restored: opened.state.position(),
-        restored_time: opened.state.last_time(),
-        begins: generation.signed.statement.begins,
-        secrets: opened.secrets,
-        signers: generation.signed.statement.signer_set_hash,
-        unproven_signers: opened.unproven_signers,
-        is_from_directory: opened.directory.is_some(),
-        lost_until: opened.lost.as_ref().map(|replica| replica.state.position()),
-        known_until,
-        token_expires: new_node.recovery_token.expires,
-        administrators,
-        review,
+        cluster: node.cluster,
+        node: node.id,
+        restored: source.state.position(),
+        restored_time: source.state.last_time(),
+        secrets: list_keys(&source.state, Keyspace::SecretName).len() as u64,
+        unproven_signers: source.unproven_signers,
+        notes: source.terms.notes,
     })
 }
 
 fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Handle::current().block_on(work)
-}
-
-fn list_manual_checks(config: &ControlConfig, opened: &Source, withdrawals: Withdrawals) -> Vec<String> {
-    let mut to_check = withdrawals.to_check_first;
-    match &opened.directory {
-        Some(directory) => to_check.extend(directory.to_check.iter().chain(&directory.skipped).cloned()),
-        None => to_check.extend(describe_newer_backup(config, opened)),
-    }
-    to_check.extend(withdrawals.to_check);
-    to_check.extend(withdrawals.secrets_to_check);
-
-    if !opened.state.list_rotators().is_empty() {
-        to_check.push(
-            "rotated passwords in this backup may be revoked by now. Before edges connect, start the node on another \
-             port and run `cinnabar rotator run --once`: see docs/operations/restore.md#rotated-passwords"
-                .to_owned(),
-        );
-    }
-    to_check
-}
-
-/// Describes a scheduled backup of this node that is newer than the chosen one, if there is any.
-fn describe_newer_backup(config: &ControlConfig, opened: &Source) -> Option<String> {
-    let newer = control::find_newer_backup(&config.backups.folder, opened.state.position(), opened.created)?;
-    Some(format!("{} is newer than this backup", newer.display()))
-}
-
-/// The inputs of a restore.
-struct Plan<'a> {
-    config: &'a ControlConfig,
-    /// See [`Since::followed`].
-    followed: &'a State,
-    recovery: &'a RecoveryKey,
-    new_cluster: bool,
-    stops_former_nodes: bool,
-    /// A dry run does not even create the root key file.
-    is_dry_run: bool,
-    cluster: ClusterId,
-    now: UnixMillis,
-}
-
-/// Everything that the restore writes to disk for the new node.
-struct RestoredNode {
-    node: NodeId,
-    /// The new generation. Its state includes the revocations and other withdrawals of access made after the backup.
-    generation: NewGeneration,
-    /// The audit entries of the revocations and other withdrawals of access that the restore applied.
-    withdrawal_entries: Vec<AuditEntry>,
-    keys: OwnKeys,
-    /// The CA certificate, as PEM.
-    authority: String,
-    /// The node's certificate, as PEM.
-    certificate: String,
-    recovery_token: RecoveryToken,
-    former_nodes: Vec<FormerNode>,
 }
 
 /// Rejects a non-empty data directory, which may hold data newer than the backup. Also fails if a node's keys or
@@ -235,8 +113,7 @@ fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Resu
     if let Some(entry) = entry {
         return Err(RestoreError::usage(format!(
             "{shown} is not empty: it contains {}, which may be newer than the backup. Choose an empty directory, \
-             or move the old data elsewhere. If the data is from an earlier restore, first save it with `cinnabar \
-             backup save BACKUP --from-data {shown} --config FILE`, then add --supersede BACKUP",
+             or move the old data elsewhere",
             entry.display()
         )));
     }
@@ -254,145 +131,160 @@ fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Resu
     }
 }
 
-/// Creates the keys, the certificates and the initial state of the new generation. Writes nothing to disk except a
-/// missing root key.
-fn build_node(plan: &Plan<'_>, opened: &Source, withdrawals: &mut Withdrawals) -> Result<RestoredNode> {
-    let state = &opened.state;
-    let registry: Vec<_> = state.each_node().collect::<Result<_, _>>().context("cannot read the node registry")?;
-    let node = next_id(&registry)?.max(next_id(&plan.followed.each_node().collect::<Result<Vec<_>, _>>()?)?);
-
-    // Create the node's identity.
-    let keys = OwnKeys::generate()?;
-    let OwnKeys { identity: tls_key, envelope: envelope_key, signing: signing_key } = &keys;
-    let authority =
-        if plan.new_cluster { Authority::create(plan.cluster)? } else { open_authority(plan, plan.followed)? };
-    let certificate = authority.certify_control(plan.config, plan.cluster, node, tls_key)?;
-
-    // Open the key epochs before creating the root key file, which would be left behind after an error.
-    let mut epochs = open_epochs(plan, state).context("cannot decrypt the key epochs with the recovery key")?;
-    let mut writes = replace_active_epochs(plan, state, &registry, &mut epochs, withdrawals)
-        .context("cannot create new key epochs")?;
-    let root =
-        if plan.is_dry_run { None } else { open_or_create_root_key(plan.config).context("cannot use the root key")? };
-
-    // Give the new node the KEKs and the CA key.
-    let public_key = envelope_key.public();
-    writes.extend(
-        seal_epochs(plan, node, public_key, root.as_ref(), &epochs).context("cannot wrap the KEKs for the new node")?,
-    );
-    if root.is_some() && state.root_key_retired()?.is_some() {
-        // Clear the record that the root key file was retired, because the cluster uses one again. A node with a keeper
-        // retires the file by itself.
-        writes.push(Write { key: TypedKey::RootKeyRetired.encode(), value: None });
-    }
-    writes.push(seal_authority(plan, node, public_key, &authority).context("cannot encrypt the CA key")?);
-
-    // Remove all join tokens. They refer to former signers or a former CA, and a token that was used up or revoked
-    // after the backup must not work again.
-    let is_join_token = |key: &Key| {
-        use Keyspace::{JoinToken, JoinTokenDomains, JoinTokenId, JoinTokenRemoval};
-        matches!(key.keyspace(), Some(JoinToken | JoinTokenId | JoinTokenDomains | JoinTokenRemoval))
-    };
-    writes.extend(state.records().filter(|(key, _)| is_join_token(key)).map(|(key, _)| Write { key, value: None }));
-    for token in state::read_all_pages(|after| state.join_tokens(after, state::limits::PAGE_MAX)) {
-        writes.push(Write { key: AccessItem::JoinToken(token?.token_id).ownership_key(), value: None });
-    }
-    writes.append(&mut withdrawals.joined_records);
-    writes.extend(withdrawals.forget_machines());
-    if let Some(directory) = &opened.directory {
-        // The audit log keeps the changes that the restore undoes.
-        writes.push(Write { key: TypedKey::AuditHead.encode(), value: Some(directory.audit.head.encode()) });
-    }
-
-    let recovery_token =
-        RecoveryToken::generate(&OsEntropy, plan.now, state).context("cannot create an operator token")?;
-    writes.extend(recovery_token.writes.clone());
-
-    if plan.new_cluster {
-        // Remove the records of trusted CAs, and of which CA certified which node. They would make nodes trust the
-        // former CAs instead of the new one.
-        let is_ca_record = |key: &Key| matches!(key.keyspace(), Some(Keyspace::Trust | Keyspace::Certified));
-        writes.extend(state.records().filter(|(key, _)| is_ca_record(key)).map(|(key, _)| Write { key, value: None }));
-    } else {
-        writes.extend(mark_authority_exposed(plan, &registry, &authority, plan.followed)?);
-    }
-
-    // Begin the generation, with the new node as its only voter and signer.
-    let is_removed =
-        |record: &NodeRecord| record.revoked.is_none() && (plan.new_cluster || record.role == NodeRole::Control);
-    let mut generation_plan = GenerationPlan {
-        time: plan.now,
-        above: Revision::new(plan.followed.position().revision.get().saturating_add(RESTORE_REVISION_GAP)),
-        supersedes: plan.followed.generation(),
-        nodes: vec![NewNode {
-            id: node,
-            name: plan.config.node.name.clone(),
-            role: NodeRole::Control,
-            public_key: tls_key.public_key(),
-            envelope_key: envelope_key.public().encode(),
-            labels: BTreeMap::new(),
-            address: Some(plan.config.advertise().to_string()),
-            feature_level: FEATURE_LEVEL_MAX,
-        }],
-        remove: registry.iter().filter(|(_, record)| is_removed(record)).map(|(node, _)| *node).collect(),
-        signers: vec![MemberKey { node, key: signing_key.public() }],
-        threshold: 1,
-        writes,
-    };
-    for edge in withdrawals.joined.drain(..) {
-        generation_plan.nodes.push(edge.node);
-        generation_plan.writes.extend(edge.domains);
-    }
-    let mut generation = state::begin_generation(state, &generation_plan, |bytes| plan.recovery.sign(bytes))
-        .context("cannot begin a new generation")?;
-
-    let withdrawal_entries = withdrawals.apply(&mut generation.state, node, recovery_token.hash(), plan.now)?;
-    Ok(RestoredNode {
-        node,
-        generation,
-        withdrawal_entries,
-        keys,
-        authority: authority.certificate_pem(),
-        certificate,
-        recovery_token,
-        former_nodes: list_former_nodes(plan, opened)?,
-    })
+struct RestoredNode {
+    cluster: ClusterId,
+    id: NodeId,
+    begun: Begun,
+    keys: OwnKeys,
+    /// The CA certificate and the node's own, as PEM.
+    authority: String,
+    certificate: String,
+    token: OperatorToken,
+    /// `None` for a clone, which is not held.
+    voucher: Option<Voucher>,
 }
 
-/// Lists the control nodes that the restore replaces, each with the signature that stops it if the operator chose so.
-fn list_former_nodes(plan: &Plan<'_>, opened: &Source) -> Result<Vec<FormerNode>> {
-    let mut nodes = Vec::new();
-    if plan.new_cluster {
-        return Ok(nodes);
-    }
+impl RestoredNode {
+    /// Writes nothing to disk except a missing root key.
+    fn build(source: &Source, config: &ControlConfig, recovery: &RecoveryKey, is_clone: bool) -> Result<Self> {
+        let mut state = source.state.clone();
+        let newest = source.newest();
+        let cluster = find_cluster(&state)?;
+        let now = RealClock::new().wall();
 
-    let lost = opened.lost.as_ref().map(|replica| &replica.state);
-    for state in [opened.state.propagated(), plan.followed.propagated()].into_iter().chain(lost) {
-        let statement = ReplacementStatement::naming(state)?.context("the backup contains no cluster")?;
-        let signature = plan.stops_former_nodes.then(|| plan.recovery.sign(&statement.signing_bytes()).to_vec());
-        for signer in state.signer_set()?.into_iter().flat_map(|set| set.keys) {
-            let Some(NodeRecord { name, address: Some(address), .. }) = state.node(signer.node)? else { continue };
-            let node = FormerNode { name: name.to_string(), address, signature: signature.clone() };
-            if !nodes.contains(&node) {
-                nodes.push(node);
+        // The random part keeps two restores of one backup from sharing an id.
+        let [low, high, ..] = OsEntropy.id();
+        let highest = state.highest_node()?.max(newest.highest_node()?).get();
+        let id = NodeId::new(highest + NODE_ID_GAP + u64::from(u16::from_le_bytes([low, high])));
+
+        let keys = OwnKeys::generate()?;
+        let authority = if is_clone { Authority::create(cluster)? } else { open_authority(cluster, recovery, newest)? };
+        let certificate = authority.certify_control(config, cluster, id, &keys.identity)?;
+
+        // Open the KEKs before creating the root key file, which would be left behind after an error.
+        let open_kek = |epoch: &KekEpochRecord| {
+            let envelope = source.state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Recovery)?;
+            let envelope = envelope.with_context(|| {
+                format!(
+                    "key epoch {} of {} is not wrapped for the recovery key, so its values cannot be restored",
+                    epoch.n, epoch.domain
+                )
+            })?;
+            let name = KekName { cluster, domain: &epoch.domain, epoch: epoch.n };
+            Ok(seal::open_envelope(&name, seal::Recipient::Recovery, recovery.opening(), &envelope.bytes)?)
+        };
+        list_open_epochs(&state)?.iter().try_for_each(|epoch| open_kek(epoch).map(drop))?;
+        let root = open_or_create_root_key(config).context("cannot use the root key")?;
+
+        let mut writes = vec![
+            seal_authority(cluster, recovery, id, keys.envelope.public(), &authority)?,
+            Write { key: TypedKey::AuditHead.encode(), value: Some(newest.audit_head()?.encode()) },
+            // A clone must not trust the former CAs.
+            Write {
+                key: TypedKey::Trust.encode(),
+                value: newest.trust()?.filter(|_| !is_clone).map(|trust| trust.encode()),
+            },
+        ];
+        let mut withdrawals = Withdrawals::default();
+        if is_clone {
+            let certified = state.records().filter(|(key, _)| key.keyspace() == Some(Keyspace::Certified));
+            writes.extend(certified.map(|(key, _)| Write { key, value: None }));
+            if let Some(later) = &source.later {
+                withdrawals.compare_state(&source.state, later)?;
+                withdrawals.narrow_reach(&mut state, later, |store, _| later.reach_of_store(store).map(Some))?;
             }
         }
+
+        let token = OperatorToken::generate(&OsEntropy);
+        let token_record = OperatorTokenRecord {
+            token_id: TokenId::from_bytes(OsEntropy.id()),
+            name: "recovery".parse()?,
+            grants: vec![Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster }],
+            created: now.max(state.last_time()),
+            expires: is_clone.then(|| now.max(state.last_time()).plus(CLONE_TOKEN_LIFETIME)),
+        };
+        let public_key = keys.identity.public_key();
+        let inputs = Inputs {
+            node: NewNode {
+                id,
+                name: config.node.name.clone(),
+                role: NodeRole::Control,
+                public_key: public_key.clone(),
+                envelope_key: keys.envelope.public().encode(),
+                labels: BTreeMap::new(),
+                address: Some(config.advertise().to_string()),
+                feature_level: FEATURE_LEVEL_MAX,
+            },
+            signing_key: keys.signing.public(),
+            root: root.as_ref(),
+            token: (token.hash(), token_record),
+            highest: newest.position(),
+            keeps_edges: !is_clone,
+            now,
+            writes,
+            open_kek: &open_kek,
+        };
+
+        // No edge follows a generation without the recovery key's signature.
+        let sign = |bytes: &[u8]| if is_clone { recovery.sign(bytes) } else { [0; 64] };
+        let begun = Unsigned::new(state, inputs, &withdrawals)?.begin(sign).context("cannot begin a new generation")?;
+
+        let expires = now.plus(VOUCHER_LIFETIME);
+        let voucher = (!is_clone).then(|| {
+            let signature = recovery.sign(&HoldStatement::new(cluster, &public_key, expires).signing_bytes()).to_vec();
+            Voucher { public_key, expires, signature }
+        });
+        Ok(Self { cluster, id, begun, keys, authority: authority.certificate_pem(), certificate, token, voucher })
     }
-    Ok(nodes)
+
+    /// Writes the certificate last. Without it the node does not start, so it never runs from an incomplete directory.
+    fn write(&self, source: &Source, config: &ControlConfig, recovery: &RecoveryKey) -> Result<()> {
+        let data = &config.node.data_dir;
+        let layout = Layout::control(config);
+        RealDisk.create_dir_all(data).context("cannot write to the data directory")?;
+        let _lock = runtime::DataLock::acquire(data)?;
+        layout.make_dirs(&RealDisk)?;
+
+        let store = KeyStore::control(config).with_new_keys(self.keys.encode_for_control());
+        block_on(store.with_recovery_slot(recovery.public().opening).open())?;
+        let token = format!("{}\n", self.token.text().expose());
+        runtime::write_secret_file(&data.join(enrol::OPERATOR_TOKEN_FILE), token.as_bytes())?;
+        write_checked_file(&layout.tls.ca, self.authority.as_bytes())?;
+        write_checked_file(&layout.signers, format!("{}\n", self.begun.signed.statement.signer_set_hash).as_bytes())?;
+        Peers::default().write(&layout.peers)?;
+
+        let scripts = ScriptFiles::new(Arc::new(RealDisk), data.join("scripts"));
+        source.scripts.iter().try_for_each(|script| scripts.put(script).map(drop)).context("cannot write a script")?;
+
+        if let Some(voucher) = &self.voucher {
+            Hold::create(data, &source.terms, &source.state, source.later.as_ref())?;
+            write_audit_log(&data.join("hold/audit"), source, recovery, &[])?;
+            voucher.write(data)?;
+        }
+        write_audit_log(&data.join("audit"), source, recovery, &self.begun.audit)?;
+
+        let address = config.advertise().to_string();
+        consensus::seed(Arc::new(RealDisk), &data.join("raft"), self.id, &address, &self.begun.state)
+            .context("cannot write the state")?;
+        Ok(write_checked_file(&layout.tls.cert, self.certificate.as_bytes())?)
+    }
 }
 
-/// Returns an id for the new node. It is far above every id in the backup, because nodes may have joined since then and
-/// ids are never reused.
-fn next_id(registry: &[(NodeId, NodeRecord)]) -> Result<NodeId> {
-    // The number of ids to skip. It is large because an autoscaler can use thousands of ids a day, and edges reject a
-    // control node that has a known edge's id.
-    const NODE_ID_GAP: u64 = 1_000_000;
-
-    let highest = registry.iter().map(|(node, _)| node.get()).max().unwrap_or_default();
-    highest.checked_add(NODE_ID_GAP).map(NodeId::new).context("node ids are exhausted")
+fn write_audit_log(dir: &Path, source: &Source, recovery: &RecoveryKey, own: &[state::AuditEntry]) -> Result<()> {
+    let write = || {
+        let log = hold::open_audit_log(dir.to_owned())?;
+        for entries in source.audit_files.iter().flat_map(|files| files.read(recovery)) {
+            hold::append_entries(&log, &entries?)?;
+        }
+        for entries in source.audit.chunks(4096).chain([own]).filter(|entries| !entries.is_empty()) {
+            hold::append_entries(&log, entries)?;
+        }
+        anyhow::Ok(consensus::AuditSink::close(&log)?)
+    };
+    write().context("cannot write the audit log")
 }
 
-fn open_authority(plan: &Plan<'_>, state: &State) -> Result<Authority> {
+fn open_authority(cluster: ClusterId, recovery: &RecoveryKey, state: &State) -> Result<Authority> {
     let record =
         state.authority()?.context("the backup contains no CA: restore it as a separate cluster with --new-cluster")?;
     let envelope = record.envelope(EnvelopeHolder::Recovery).context(
@@ -400,38 +292,20 @@ fn open_authority(plan: &Plan<'_>, state: &State) -> Result<Authority> {
              --new-cluster",
     )?;
 
-    let key = seal::open_authority(plan.cluster, seal::Recipient::Recovery, plan.recovery.opening(), &envelope.bytes)
+    let key = seal::open_authority(cluster, seal::Recipient::Recovery, recovery.opening(), &envelope.bytes)
         .context("cannot decrypt the CA key")?;
     Ok(Authority { issuer: Issuer::open(&record.certificate, key.expose())?, key })
 }
 
-/// Marks the CA as exposed, like any other revocation of a control node. Each former control node could decrypt the CA
-/// key, and their disks are unaccounted for, so the restored node's first action is to replace the CA.
-///
-/// A CA that older versions created for `cinnabar dev` is not marked, because control nodes will not replace it.
-fn mark_authority_exposed(
-    plan: &Plan<'_>,
-    registry: &[(NodeId, NodeRecord)],
+fn seal_authority(
+    cluster: ClusterId,
+    recovery: &RecoveryKey,
+    node: NodeId,
+    public_key: &NodePublicKey,
     authority: &Authority,
-    state: &State,
-) -> Result<Option<Write>> {
-    let had_ca_key = |(_, record): &(NodeId, NodeRecord)| record.role == NodeRole::Control && record.revoked.is_none();
-    if !registry.iter().any(had_ca_key) || authority.issuer.name().starts_with(DEVELOPMENT_CA_PREFIX) {
-        return Ok(None);
-    }
-
-    let trust = state.trust().context("cannot read the list of trusted CAs")?;
-    let trust = trust.unwrap_or_else(|| TrustRecord::first(authority.issuer.certificate().to_vec()));
-    let trust = TrustRecord { version: trust.version.saturating_add(1), exposed: Some(plan.now), ..trust };
-    Ok(Some(Write { key: TypedKey::Trust.encode(), value: Some(trust.encode()) }))
-}
-
-/// The name prefix of CAs created by older versions of `cinnabar dev`.
-const DEVELOPMENT_CA_PREFIX: &str = "cinnabar development CA ";
-
-fn seal_authority(plan: &Plan<'_>, node: NodeId, public_key: &NodePublicKey, authority: &Authority) -> Result<Write> {
+) -> Result<Write> {
     let sealed = |recipient: seal::Recipient, public_key: &seal::NodePublicKey| {
-        let bytes = seal::seal_authority(&OsEntropy, plan.cluster, recipient, public_key, authority.key.expose());
+        let bytes = seal::seal_authority(&OsEntropy, cluster, recipient, public_key, authority.key.expose());
         bytes.map(|bytes| EnvelopeRecord { bytes })
     };
 
@@ -439,67 +313,8 @@ fn seal_authority(plan: &Plan<'_>, node: NodeId, public_key: &NodePublicKey, aut
         certificate: authority.issuer.certificate().to_vec(),
         envelopes: vec![
             (EnvelopeHolder::Node(node), sealed(node.into(), public_key)?),
-            (EnvelopeHolder::Recovery, sealed(seal::Recipient::Recovery, plan.recovery.opening().public())?),
+            (EnvelopeHolder::Recovery, sealed(seal::Recipient::Recovery, recovery.opening().public())?),
         ],
     };
     Ok(Write { key: TypedKey::Authority.encode(), value: Some(record.encode()) })
-}
-
-/// Writes everything, with the certificate last. Without it the node does not start, so it can never run from an
-/// incomplete directory.
-fn write_node(
-    config: &ControlConfig,
-    layout: &Layout,
-    store: &KeyStore,
-    new_node: &RestoredNode,
-    earlier: &mut AuditBatches<'_>,
-) -> Result<()> {
-    let data = &config.node.data_dir;
-    RealDisk.create_dir_all(data).context("cannot write to the data directory")?;
-    let _lock = runtime::DataLock::acquire(data)?;
-    layout.make_dirs(&RealDisk)?;
-
-    block_on(store.open())?;
-    new_node.recovery_token.write(data)?;
-    control::write_former_nodes(data, &new_node.former_nodes)?;
-    write_checked_file(&layout.tls.ca, new_node.authority.as_bytes())?;
-    write_checked_file(
-        &layout.signers,
-        format!("{}\n", new_node.generation.signed.statement.signer_set_hash).as_bytes(),
-    )?;
-    Peers::default().write(&layout.peers)?;
-
-    begin_audit_log(config, new_node, earlier).context("cannot write the audit log")?;
-    consensus::seed(
-        Arc::new(RealDisk),
-        &data.join("raft"),
-        new_node.node,
-        &config.advertise().to_string(),
-        &new_node.generation.state,
-    )
-    .context("cannot write the state")?;
-
-    Ok(write_checked_file(&layout.tls.cert, new_node.certificate.as_bytes())?)
-}
-
-type AuditBatches<'a> = dyn Iterator<Item = Result<Vec<AuditEntry>>> + 'a;
-
-/// Writes the restored node's audit log: the `earlier` entries, one for the new generation, and those for the access
-/// that the restore withdrew. They must be durable before the state that refers to them.
-fn begin_audit_log(config: &ControlConfig, new_node: &RestoredNode, earlier: &mut AuditBatches<'_>) -> Result<()> {
-    let mut earlier = earlier.peekable();
-    let bytes_max = if earlier.peek().is_some() { u64::MAX } else { config.audit.bytes_max.bytes() };
-    // Retention is left to the running node, which signs for what it removes.
-    let options =
-        AuditOptions { dir: config.node.data_dir.join("audit"), bytes_max, age_max: config.audit.age_max.duration() };
-    let no_time = UnixMillis::default();
-
-    let log = AuditLog::open(Arc::new(RealDisk), options)?;
-    for entries in earlier {
-        log.emit(entries?.iter().map(Into::into).collect(), no_time)?;
-        log.sync()?;
-    }
-    let entries = std::iter::once(&new_node.generation.audit).chain(&new_node.withdrawal_entries);
-    log.emit(entries.map(Into::into).collect(), no_time)?;
-    Ok(log.close()?)
 }

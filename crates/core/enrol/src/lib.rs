@@ -39,7 +39,7 @@ mod upkeep;
 pub use bootstrap::{BootstrapData, RecoveryKeys};
 pub use condition::{OPERATOR_TOKEN_FILE, measure_condition};
 pub use error::EnrolError;
-pub use history::{is_replica_wanted, offer_history};
+pub use history::offer_position;
 pub use join::{JoinOptions, Joined, describe_token, envelope_key, join, read_token};
 pub use keys::{CertificateRequest, NodeKey};
 pub use layout::{Layout, REVOKED_FILE};

@@ -32,8 +32,10 @@ mod limits;
 mod nodes;
 mod places;
 mod receipts;
+mod recovery_copies;
 mod rehearsal;
 mod requests;
+mod restoring;
 mod rollouts;
 mod rotators;
 mod secrets;
@@ -55,6 +57,7 @@ use gate::Identity;
 use keys::{deks, domain_commands, environments, kek_rotation, keks, reseal, root};
 use nodes::{admissions, authorities, departures, enrolment, node_keys};
 pub use rehearsal::Rehearsal;
+pub use restoring::FilledGap;
 use rollouts::dropped;
 pub use secrets::trash::{DeletionPreview, DestroyedSecret};
 use secrets::{SecretRef, cascade, copies, deleted, preconditions, readers, stores, vault_mounts, version_limit};
@@ -302,11 +305,13 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
     apps::conflicts::check(view, body)?;
     places::check_new_bindings(view)?;
     apps::owners::check_new_names(view, identity)?;
+    recovery_copies::update(view)?;
     Ok(reply)
 }
 
 /// Runs a command or one of its steps, with the checks that several kinds of command share.
 fn run_step(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<ReplyBody> {
+    access::suspension::check(view, body)?;
     own_secrets::reject_direct_write(view, body)?;
     preconditions::check(view, body)?;
     rotators::guard::reject_direct_write(view, body)?;
@@ -612,6 +617,7 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
         CommandBody::MoveStore { account, store, domain } => {
             domain_commands::move_store(view, *account, *store, domain)
         }
+        CommandBody::ResumeAccess => Ok(access::suspension::resume(view)),
         CommandBody::RecoverAccess { token, hash, expires } => {
             operators::recover(view, &operators::NewToken { token: *token, hash: *hash, expires: Some(*expires) })
         }

@@ -145,6 +145,12 @@ const WITH_MODIFIERS: u8 = 2;
 const WHAT: &str = "a command";
 
 impl Command {
+    /// Reads only the kind of an encoded command.
+    pub fn peek_kind(bytes: &[u8]) -> Option<CommandKind> {
+        let [.., high, low] = *bytes.first_chunk::<HEADER_BYTES>()?;
+        CommandKind::from_number(u16::from_be_bytes([high, low]))
+    }
+
     /// Returns the bytes of the log entry, in the layout described in the module docs.
     pub fn encode(&self) -> Bytes {
         let [l0, l1, l2, l3] = self.level.get().to_be_bytes();

@@ -215,6 +215,8 @@ features! {
     ManyDomains: level 12;
     /// Apps can be renamed, and keep their creation time when they are undeleted.
     AppLives: level 12;
+    /// Edges hold what a restore needs to use their replica, and a restore can suspend operator access.
+    RecoveryCopies: level 12;
 }
 
 impl Feature {

@@ -169,6 +169,41 @@ impl Statement for ReplacementStatement {
     }
 }
 
+/// States that the node with this TLS key was restored by the holder of the recovery key. Edges accept that in place of
+/// a certificate, because their CA may be newer than the backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HoldStatement {
+    pub cluster: ClusterId,
+    /// The SHA-256 of the node's public key.
+    pub key: Hash,
+    pub expires: UnixMillis,
+}
+
+impl HoldStatement {
+    pub fn new(cluster: ClusterId, public_key: &[u8], expires: UnixMillis) -> Self {
+        Self { cluster, key: crate::digest::sha256(public_key), expires }
+    }
+}
+
+impl Statement for HoldStatement {
+    const LABEL: &'static str = "cinnabar hold v1";
+    const TYPE: u8 = 10;
+
+    fn fields(&self, field: &mut dyn FnMut(&[u8])) {
+        field(self.cluster.as_bytes());
+        field(self.key.as_bytes());
+        field(&self.expires.get().to_be_bytes());
+    }
+
+    fn read(fields: &mut Fields<'_>) -> Option<Self> {
+        Some(Self {
+            cluster: ClusterId::from_bytes(fields.take()?),
+            key: Hash::from_bytes(fields.take()?),
+            expires: UnixMillis::new(u64::from_be_bytes(fields.take()?)),
+        })
+    }
+}
+
 impl SignerSetRecord {
     /// The hash that identifies this signer set: SHA-256 over [`SignerSetRecord::signing_bytes`].
     pub fn hash(&self, cluster: ClusterId) -> Hash {
@@ -177,6 +212,20 @@ impl SignerSetRecord {
 }
 
 impl Propagated {
+    /// The statements that began the generations after the first, oldest first.
+    pub fn list_generations(&self) -> Vec<SignedGeneration> {
+        let all = Prefix::keyspace(Keyspace::Generation);
+        let records = self.scan(&all).filter_map(|(_, content)| GenerationRecord::decode(content.as_bytes()).ok());
+        records.filter_map(|record| SignedGeneration::decode(&record.signed).ok()).collect()
+    }
+
+    /// Whether a restore has discarded the change at this position.
+    pub fn is_lost(&self, position: Position) -> bool {
+        let discards =
+            |signed: &SignedGeneration| signed.statement.restored < position && position < signed.statement.begins;
+        position.generation < self.generation() && self.list_generations().iter().any(discards)
+    }
+
     /// The first signer set of the current generation; `None` in an empty state. A node that joins pins this set, and
     /// follows the chain of signer sets from there.
     pub fn first_signer_set(&self) -> Result<Option<SignerSetRecord>, RecordError> {

@@ -57,7 +57,7 @@ pub mod statement;
 
 pub use access::{Grant, GrantScope, MemberRef, Permission, Places, Right, Rights, Role, RoleSet, RuleRef};
 pub use access_item::AccessItem;
-pub use apply::{DeletionPreview, DestroyedSecret, Halt, Rehearsal};
+pub use apply::{DeletionPreview, DestroyedSecret, FilledGap, Halt, Rehearsal};
 pub use audit::{
     AuditChange, AuditContext, AuditDetail, AuditEntry, AuditIdentity, AuditOutcome, AuditPrincipal, AuditRights,
     AuditTarget, AuditValue, CopySources, EncodedAuditEntry, NodePublicKeys, StoreSearch, fields::AuditField,
@@ -79,14 +79,14 @@ pub use etag::Etag;
 pub(crate) use feature::Feature;
 pub use format::FormatError;
 pub use generation::{
-    GenerationError, GenerationPlan, GenerationStatement, NewGeneration, RESTORE_REVISION_GAP, ReplacementStatement,
-    SignedGeneration, begin_generation,
+    GenerationError, GenerationPlan, GenerationStatement, HoldStatement, NewGeneration, RESTORE_REVISION_GAP,
+    ReplacementStatement, SignedGeneration, begin_generation,
 };
 pub use key::{EnvelopeHolder, JobId, Key, KeyError, Keyspace, Prefix, ReminderKind, TypedKey};
 pub use notes::{CallNotes, CallRow, NOTE_ROWS_MAX, NOTE_TEXT_BYTES_MAX, NotedPrincipal};
 pub use propagated::{
     BUCKETS, Basis, BucketSizes, ChainError, ChainHead, Entries, Layer, Propagated, ReadError, ReadMode, RecordError,
-    ServedState, bucket_hash, find_in_layers, merge_entries, state_root_of_buckets,
+    ServedState, Withdrawal, Withdrawals, bucket_hash, find_in_layers, merge_entries, state_root_of_buckets,
 };
 pub use reads::{Read, count_read_records, guard_reads, has_missed_cache, trace_reads};
 pub use rejection::{Arguments, Declaration, List, Optional, Reason, Rejection, RejectionKind};

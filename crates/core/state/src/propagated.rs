@@ -21,6 +21,7 @@ mod layers;
 mod load;
 mod merge;
 mod readers;
+mod withdrawals;
 
 use std::sync::Arc;
 
@@ -33,6 +34,7 @@ pub use layers::{Entries, Layer, ReadError, ReadMode, find_in_layers};
 pub use merge::merge_entries;
 pub use readers::RecordError;
 pub(crate) use readers::{decode, decode_content, decode_summary};
+pub use withdrawals::{Withdrawal, Withdrawals};
 
 use crate::{
     BatchStatement, Change, ChangeSet, Content, Key, Keyspace, Prefix, Signed,
@@ -246,7 +248,7 @@ impl Propagated {
     }
 
     /// Sets the record under `key`. `None` removes it.
-    fn change(&mut self, key: &Key, content: Option<Content>) {
+    pub(crate) fn change(&mut self, key: &Key, content: Option<Content>) {
         self.changed.record_change(key);
         match (&mut self.layout, content) {
             (Layout::InMemory(buckets), Some(mut content)) => {

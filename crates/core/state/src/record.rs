@@ -56,7 +56,7 @@ pub use keys::{
 pub use members::{HoldingsRecord, LimitsRecord, MemberExtras, MemberRecord, TokenTermsRecord};
 pub use nodes::{GenerationRecord, MemberKey, NodeRecord, NodeRole, SetSignature, SettingsRecord, SignerSetRecord};
 pub use ownership::{Actor, OwnershipRecord, SsoUserRecord, Subject};
-pub use places::{LostDomainsRecord, Place};
+pub use places::{LostDomainsRecord, Place, StoreReachRecord};
 pub use readers::{ReaderRecord, ReadersRecord, ReadersSinceRecord};
 pub use receipts::{AbsenceRecord, WithdrawalRecord};
 pub use registry::{

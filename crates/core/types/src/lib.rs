@@ -40,7 +40,8 @@ pub use ids::{
 pub use names::{
     ALL_ENVIRONMENTS, AccountName, BindingName, CONTROL_SERVER_NAME, ClusterName, Comment, ConsumerName, DEFAULT_STORE,
     EnvironmentName, IssuerName, KeyDomain, NameError, NodeName, ORIGINAL_USER, OWN_SECRETS_STORE, PrincipalName,
-    ProjectName, RuleName, SecretName, StoreName, WorkerName, is_reserved_store, is_visible, name_store_binding,
+    ProjectName, RuleName, SecretName, StoreName, WorkerName, host_of_node, is_reserved_store, is_visible,
+    name_store_binding,
 };
 pub use numbers::{
     ChainId, FeatureLevel, Generation, KekEpoch, LogIndex, ParsePositionError, Position, Revision, UnixMillis, Version,

@@ -394,6 +394,11 @@ pub fn name_store_binding(store: &str) -> String {
 /// not know that user's real name.
 pub const ORIGINAL_USER: &str = "original-value";
 
+/// The machine of a node with this name. `init` and `join` name the nodes of one machine `HOST` and `HOST-edge`.
+pub fn host_of_node(name: &str) -> &str {
+    ["-control", "-edge", "-relay"].iter().find_map(|role| name.strip_suffix(role)).unwrap_or(name)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -34,6 +34,8 @@ reasons! {
     DEFAULT_HIDES_VARIABLE = "default_hides_variable" []
         "A reference in an imported file would use its default, although the store or its app has that variable.";
     PLAN_TRIES_NOTHING = "plan_tries_nothing" [] "No known reader could try the values that a plan would roll out.";
+    POSITION_LOST = "position_lost" [] "A restore has discarded the write at this position.";
+    NODE_ON_HOLD = "node_on_hold" [] "The control node was restored, and has not taken over yet.";
     COMMITTED_NOT_LIVE = "committed_not_live" [position, edges_live, edges_known]
         "The change was committed, but did not reach every edge within the wait.";
     COMMITTED_EDGE_AWAY = "committed_edge_away" [position, edges_live, edges_known, until_ms]

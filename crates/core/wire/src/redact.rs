@@ -143,6 +143,9 @@ mod tests {
                     // entry has only ids and names, a module is code, and a resume token is a cursor.
                     let is_public = [
                         "SaveBackupReply",
+                        "ReadBackupFileReply",
+                        "TakeOverRequest",
+                        "TakeOverReply",
                         "LockedBackupKeys",
                         "WrappedBackupKey",
                         "Authority",

@@ -14,7 +14,7 @@ use wire::internal::NodeCondition;
 
 use crate::{
     Upstreams,
-    revived::RevivedTokens,
+    denials::Denials,
     status::{EdgeStatus, StatusSource},
 };
 
@@ -32,19 +32,18 @@ pub(crate) struct ConditionWatch {
     pub(crate) join: Join,
     pub(crate) upstreams: Upstreams,
     pub(crate) tls: ServerTls,
-    pub(crate) revived: Arc<RevivedTokens>,
+    pub(crate) denials: Arc<Denials>,
     pub(crate) jobs: Jobs,
 }
 
 impl ConditionWatch {
     pub(crate) fn measure(&self) -> NodeCondition {
         let status = self.source.read_status();
-        let served = self.source.lookup.serving().served_state();
         let listeners = &self.source.listener_health;
         let has_write_failed = !status.can_store || status.has_failed_fold;
 
         NodeCondition {
-            revived_tokens: served.as_ref().map(|served| self.revived.describe(&served.state)).unwrap_or_default(),
+            revived_tokens: self.denials.summarize(),
             ..enrol::measure_condition(&self.data, &self.join, &self.tls, listeners, has_write_failed)
         }
     }

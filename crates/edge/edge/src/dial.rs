@@ -48,8 +48,12 @@ struct UpstreamList {
     renewal_wanted: Arc<AtomicBool>,
     /// Set when a server presents a key that the registry has replaced or revoked.
     saw_former_key: Arc<AtomicBool>,
+    /// The TLS keys that the recovery key has signed, each with its expiry.
+    vouched_keys: Arc<VouchedKeys>,
     probe: Probe,
 }
+
+pub(crate) type VouchedKeys = Mutex<BTreeMap<Vec<u8>, types::UnixMillis>>;
 
 /// Tracks whether calls reach a control node through the relays.
 #[derive(Default)]
@@ -72,6 +76,7 @@ impl Upstreams {
             active: AtomicUsize::new(0),
             renewal_wanted: Arc::default(),
             saw_former_key: Arc::default(),
+            vouched_keys: Arc::default(),
             probe: Probe::default(),
         }))
     }
@@ -98,6 +103,10 @@ impl Upstreams {
 
     pub(crate) fn saw_former_key(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.0.saw_former_key)
+    }
+
+    pub(crate) fn vouched_keys(&self) -> Arc<VouchedKeys> {
+        Arc::clone(&self.0.vouched_keys)
     }
 
     pub(crate) fn probe(&self) -> &Probe {

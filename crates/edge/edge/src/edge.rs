@@ -146,13 +146,17 @@ impl Edge {
         let revocation_flag = Arc::new(RevocationFlag::new(Arc::clone(&disk), data));
         let revoked = CancellationToken::new();
         let succession = Succession::new(&data.join("feed"));
+        let denials = data.join("denials");
         let publisher = StatePublisher {
             node,
             serving,
             keys: Arc::clone(&keys),
             revocation_flag: Arc::clone(&revocation_flag),
             revoked: revoked.clone(),
-            revived: Arc::default(),
+            denials: Arc::new(
+                crate::denials::Denials::open(denials.clone())
+                    .map_err(EdgeError::disk("read the denials", &denials))?,
+            ),
             former_nodes: Arc::clone(&succession.former),
             observer,
         };
@@ -217,7 +221,7 @@ impl Edge {
             relay: relay.clone(),
             offload: Arc::new(Handle::current()),
             keys: Arc::clone(&publisher.keys) as _,
-            publish: Arc::new(publisher),
+            publish: Arc::new(publisher.clone()),
             keepers,
             condition,
             sign: Arc::new(move |bytes: &[u8]| signer.sign(bytes)),
@@ -235,9 +239,16 @@ impl Edge {
             unverified: tls.unverified.clone(),
             handoff: Arc::clone(&supervisor.handoff),
             succession,
-            file: data.join("feed/replica"),
-            saved: None,
         };
+        let announcer = crate::reporter::restores::Announcer {
+            reporter: witness.reporter.clone(),
+            unverified: tls.unverified.clone(),
+            handoff: Arc::clone(&supervisor.handoff),
+            serving: Arc::clone(&publisher.serving),
+            held: Vec::new(),
+            heard: None,
+        };
+        announcer.start(&jobs);
         witness.start(&jobs);
         let access_log = startup.start_reports(&jobs, &reporter);
 
@@ -450,7 +461,7 @@ impl Startup<'_> {
     /// Returns a channel with the latest condition of this machine.
     fn start_condition_watch(&self, jobs: &Jobs, publisher: &StatePublisher) -> watch::Receiver<NodeCondition> {
         let condition_watch = ConditionWatch {
-            revived: Arc::clone(&publisher.revived),
+            denials: Arc::clone(&publisher.denials),
             jobs: jobs.clone(),
             source: Arc::clone(self.source),
             data: self.config.node.data_dir.clone(),

@@ -26,6 +26,7 @@
 
 mod anchor;
 mod condition;
+mod denials;
 mod dial;
 mod discovery;
 mod edge;
@@ -38,7 +39,6 @@ mod probe;
 mod publish;
 mod relay;
 mod reporter;
-mod revived;
 mod revoked;
 mod status;
 mod table;

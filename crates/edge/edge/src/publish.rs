@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use types::{NodeId, Position};
 
 use crate::{
-    EdgeObserver, keys::EdgeKeys, reporter::succession::FormerNodes, revived::RevivedTokens, revoked::RevocationFlag,
+    EdgeObserver, denials::Denials, keys::EdgeKeys, reporter::succession::FormerNodes, revoked::RevocationFlag,
 };
 
 /// Passes each state that the follower has verified to the key ring and to lookups.
@@ -20,7 +20,7 @@ pub(crate) struct StatePublisher {
     pub(crate) keys: Arc<EdgeKeys>,
     pub(crate) revocation_flag: Arc<RevocationFlag>,
     pub(crate) revoked: CancellationToken,
-    pub(crate) revived: Arc<RevivedTokens>,
+    pub(crate) denials: Arc<Denials>,
     pub(crate) former_nodes: Arc<FormerNodes>,
     pub(crate) observer: Option<Arc<dyn EdgeObserver>>,
 }
@@ -86,14 +86,14 @@ impl Publish for StatePublisher {
             && before.state.generation() < served.state.generation()
         {
             let known_until = before.state.head().time.max(self.serving.checkpoint_time().unwrap_or_default());
-            self.revived.compare(&before.state, known_until, &served.state);
+            self.denials.compare(&before.state, known_until, &served.state);
             self.former_nodes.add(&before.state);
         }
 
         // Make the state visible to lookups.
         let position = served.state.position();
         let is_new = self.serving.position() != Some(position);
-        self.serving.publish(served);
+        self.serving.publish(self.denials.apply(served));
 
         // Drop destroyed KEKs only now, because lookups needed them until the new state was published.
         self.keys.drop_old_keys();

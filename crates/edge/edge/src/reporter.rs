@@ -4,6 +4,7 @@
 
 pub(crate) mod history;
 pub(crate) mod reads;
+pub(crate) mod restores;
 pub(crate) mod rollout_health;
 pub(crate) mod runners;
 pub(crate) mod succession;

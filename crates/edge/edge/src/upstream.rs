@@ -37,6 +37,7 @@ pub(crate) struct UpstreamVerifier {
     /// Set when neither a server nor its CA is known. A renewal fetches today's CAs, with a proof.
     renewal_wanted: Arc<AtomicBool>,
     saw_former_key: Arc<AtomicBool>,
+    vouched_keys: Arc<crate::dial::VouchedKeys>,
 }
 
 impl UpstreamVerifier {
@@ -50,11 +51,17 @@ impl UpstreamVerifier {
             allow_any_role: false,
             renewal_wanted: Arc::default(),
             saw_former_key: Arc::default(),
+            vouched_keys: Arc::default(),
         }
     }
 
     pub(crate) fn reporting_to(self, upstreams: &crate::Upstreams) -> Self {
-        Self { renewal_wanted: upstreams.renewal_wanted(), saw_former_key: upstreams.saw_former_key(), ..self }
+        Self {
+            renewal_wanted: upstreams.renewal_wanted(),
+            saw_former_key: upstreams.saw_former_key(),
+            vouched_keys: upstreams.vouched_keys(),
+            ..self
+        }
     }
 
     /// Verifies servers that relay the feed.
@@ -86,6 +93,13 @@ impl ServerCheck for UpstreamVerifier {
             Some(Err(_)) => return Err(format!("cannot read this edge's record of node {node}")),
             None => (None, self.peers.find(node)),
         };
+
+        // A restored node may have a CA that this edge does not trust.
+        let is_vouched =
+            |(key, expires): (&Vec<u8>, &types::UnixMillis)| server.continues(key) && self.serving.now() < *expires;
+        if self.allow_expired && record.is_none() && self.vouched_keys.lock().iter().any(is_vouched) {
+            return Ok(());
+        }
         self.check_certificate(node, server, record.as_ref(), initial_peer, expired)
     }
 }
@@ -138,9 +152,8 @@ impl UpstreamVerifier {
         }
         match known_key {
             Some(key) if !server.continues(key) => Err(format!(
-                "the server's key is not the one registered for node {node}. If the control plane was restored \
-                 twice, restore it again with --supersede. If it is a new cluster, empty this edge's data \
-                 directory and rejoin"
+                "the server's key is not the one registered for node {node}. If it is a new cluster, empty this \
+                 edge's data directory and rejoin"
             )),
             Some(_) if expired && !self.allow_expired => Err(format!(
                 "the certificate of node {node} has expired, or its CA is not trusted. If this lasts more than a \

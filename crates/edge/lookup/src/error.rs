@@ -149,6 +149,8 @@ pub enum LookupError {
     /// The state has not reached the position that the request demands.
     #[error("this node is at position {position}, but the request needs {wanted}: retry shortly")]
     BehindPosition { position: Position, wanted: Position },
+    #[error("a restore has discarded the write at {wanted}: write it again, or ask without that position")]
+    PositionLost { wanted: Position },
     /// This node does not have the key that opens the value.
     #[error(
         "this node does not have the key for this value yet (epoch {epoch} of key domain {domain}): retry once it \
@@ -236,7 +238,7 @@ impl LookupError {
                 ErrorKind::NotSynced
             }
             Self::UnknownSigningKey { is_callers: false } => ErrorKind::Unavailable,
-            Self::NoCandidateServed => ErrorKind::Precondition,
+            Self::NoCandidateServed | Self::PositionLost { .. } => ErrorKind::Precondition,
             Self::TooStale { .. } => ErrorKind::TooStale,
             Self::TooManyNames { .. } => ErrorKind::TooLarge,
             Self::KeyMissing { .. }
@@ -270,6 +272,7 @@ impl LookupError {
                 .with_reason(reason::BINDING_TARGET_DELETED)
                 .with_argument("consumer", consumer)
                 .with_argument("binding", binding),
+            Self::PositionLost { .. } => error.with_reason(reason::POSITION_LOST),
             Self::NoSuchSecret { .. } => error.with_reason(reason::NOT_IN_BOUND_STORE),
             Self::NotPassed { consumer, .. } => {
                 error.with_reason(reason::VARIABLE_NOT_PASSED).with_argument("consumer", consumer)

@@ -386,6 +386,11 @@ impl Serving {
         self.wait_until(timeout, |seen| seen.is_some_and(|seen| seen >= wanted)).await
     }
 
+    /// Whether a restore has discarded the change at this position.
+    pub fn is_lost(&self, position: Position) -> bool {
+        self.view.load().as_ref().is_some_and(|view| view.state.is_lost(position))
+    }
+
     /// Whether the state has reached `wanted` and is within the cluster's age limit.
     pub fn can_serve_at(&self, wanted: Position) -> bool {
         self.position().is_some_and(|seen| seen >= wanted) && self.fresh_enough()

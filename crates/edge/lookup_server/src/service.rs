@@ -179,6 +179,15 @@ impl Service {
         self.confirm_caller(caller)
     }
 
+    /// Fails a lookup that asks for a write which a restore has discarded. A watch continues instead, because its
+    /// position only keeps it from going back.
+    fn check_not_lost(&self, freshness: FreshnessTarget) -> Result<(), LookupError> {
+        match freshness.min_position.filter(|wanted| self.lookup.serving().is_lost(*wanted)) {
+            Some(wanted) => Err(LookupError::PositionLost { wanted }),
+            None => Ok(()),
+        }
+    }
+
     /// Counts a call that waits against its connection, and a rejection as a denial.
     fn begin_wait(&self, credential: &Credential) -> Result<WaitPermit, LookupError> {
         credential.begin_wait().map_err(|error| self.reject(credential, error))
@@ -255,6 +264,7 @@ impl Service {
         let get = GetTarget::try_from(request).map_err(|error| self.reject(&credential, error))?;
         let caller = self.verify_caller(&credential, get.consumer)?;
         self.catch_up(&credential, &caller, get.freshness).await?;
+        self.check_not_lost(get.freshness)?;
 
         let query = Query { caller: &caller, wanted: &get.wanted, freshness: get.freshness };
         let authorized = self.lookup.authorize(&query).await?;
@@ -275,6 +285,7 @@ impl Service {
         let many = GetManyTarget::try_from(request).map_err(|error| self.reject(&credential, error))?;
         let caller = self.verify_caller(&credential, many.consumer)?;
         self.catch_up(&credential, &caller, many.freshness).await?;
+        self.check_not_lost(many.freshness)?;
 
         let valid: Vec<_> = many.wanted.iter().filter_map(|wanted| wanted.as_ref().ok().cloned()).collect();
         let found = self.lookup.fetch_many(&caller, &valid, many.freshness).await;
@@ -326,6 +337,7 @@ impl Service {
         let freshness = FreshnessTarget::from(request.freshness);
         let caller = self.verify_caller(&credential, consumer)?;
         self.catch_up(&credential, &caller, freshness).await?;
+        self.check_not_lost(freshness)?;
 
         let listed = self.read_listing(&caller, freshness).await?;
         let bytes = listed.bytes();

@@ -575,5 +575,10 @@ fn cluster() -> Vec<Call> {
         call("Backups.Save", |_, _| v1::SaveBackupRequest::default().encode_to_vec()),
         call("Backups.Recover", |_, _| v1::RecoverSecretsRequest::default().encode_to_vec()),
         call("Backups.Confirm", |_, _| v1::ConfirmBackupRequest { index: 1 }.encode_to_vec()),
+        call("Backups.Compare", |_, _| v1::CompareBackupsRequest::default().encode_to_vec()),
+        call("Backups.ReadFile", |_, _| {
+            v1::ReadBackupFileRequest { name: "a.cbsnap".into(), offset: 0 }.encode_to_vec()
+        }),
+        call("Backups.TakeOver", |_, _| v1::TakeOverRequest::default().encode_to_vec()),
     ]
 }

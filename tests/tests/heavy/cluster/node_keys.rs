@@ -4,7 +4,10 @@ use std::fs;
 
 use tests::{
     process::{Fleet, Tier, until},
-    support::fleet::{clients, text, until_replaced, until_reported, until_served_fresh, verify_workload},
+    support::{
+        fleet::{clients, text, until_replaced, until_reported, until_served_fresh, verify_workload},
+        restores::{restore_on_hold, take_over},
+    },
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,7 +48,6 @@ async fn heavy_node_key_rotation_survives_kills_and_restore() {
     fleet.add_to_tree("relay-1", Tier::Relay, &[]).await;
     fleet.add_to_tree("edge-1", Tier::Edge, &["relay-1"]).await;
     let backup = text(&fleet.dir().join("all.cbsnap"));
-    let config = text(&fleet.config("control-1"));
     fleet.cli.ok(&["backup", "save", &backup]).await;
 
     for node in ["edge-1", "relay-1", "control-1"] {
@@ -64,13 +66,9 @@ async fn heavy_node_key_rotation_survives_kills_and_restore() {
     fleet.start_node("edge-1").await;
     until_served_fresh(&fleet, "edge-1", b"later").await;
 
-    fleet.kill("control-1");
-    fleet.lose_disk("control-1");
-    fleet
-        .cli
-        .ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())])
-        .await;
-    fleet.start_node("control-1").await;
+    // The later values are discarded, but the replaced keys stay replaced.
+    restore_on_hold(&mut fleet, "control-1", &[&backup]).await;
+    take_over(&mut fleet, "control-1", &["--history", "backup", "--confirm-access"]).await;
     until_replaced(&fleet, 2).await;
     until_served_fresh(&fleet, "edge-1", b"before").await;
 }

@@ -5,8 +5,11 @@ use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 use seal::RecoveryKey;
 use tests::{
     process::{Fleet, FleetOptions, Role, until},
-    support::fleet::{
-        client_without_retries, config_value, context, contexts, join_tokens, other_controls, position_of, text,
+    support::{
+        fleet::{
+            client_without_retries, config_value, context, contexts, join_tokens, other_controls, position_of, text,
+        },
+        restores::restore_node,
     },
 };
 use types::{Generation, Position};
@@ -166,8 +169,7 @@ async fn heavy_control_plane_restored_from_backup_replicates_to_edges_that_kept_
     fleet.cli.expect(1, &broken).await;
     assert!(!fleet.data("control-1").exists(), "a rejected restore leaves nothing behind");
 
-    fleet.cli.ok(&restore).await;
-    fleet.start_node("control-1").await;
+    restore_node(&mut fleet, "control-1", &[&file]).await;
     let token = fs::read_to_string(fleet.data("control-1").join("operator.token")).unwrap();
     let identity =
         client_without_retries(&fleet, "control-1", Some(token.trim())).who_am_i(v1::WhoAmIRequest {}).await.unwrap();
@@ -187,7 +189,7 @@ async fn heavy_control_plane_restored_from_backup_replicates_to_edges_that_kept_
                 other => Err(format!("{other:?}")),
             })
             .await;
-        assert_eq!(found.value, b"before", "{name} shows what was restored");
+        assert_eq!(found.value, b"after", "{name} keeps what the backup lacks");
         assert_eq!(reader.get("KEPT").await.unwrap().value, b"as it was saved");
     }
 
@@ -202,14 +204,14 @@ async fn heavy_control_plane_restored_from_backup_replicates_to_edges_that_kept_
     })
     .await;
 
-    // The old control node also had the KEK, so new values are sealed under a new key epoch.
+    // The old control node also had the KEK, so new values are sealed under a new key epoch. The revocation made the second.
     let later = text(&fleet.dir().join("begun.cbsnap"));
     fleet.cli.ok(&["backup", "save", &later]).await;
     let report =
         fleet.cli.ok(&["--format", "json", "backup", "verify", &later, "--recovery-key-file", &recovery]).await.json();
     assert_eq!(
         (&report["contents"]["key_epochs"], &report["contents"]["key_epochs_opened"]),
-        (&2.into(), &2.into()),
+        (&3.into(), &3.into()),
         "{report}"
     );
 

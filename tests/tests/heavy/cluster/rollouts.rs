@@ -4,6 +4,7 @@ use tests::{
     process::{Role, Tier},
     support::{
         fleet::text,
+        restores::restore_node,
         rollouts::{roll_out, start, until_read, until_rollout},
     },
 };
@@ -27,8 +28,6 @@ async fn heavy_rollout_survives_failover_outage_and_restore() {
     until_rollout(&fleet, RolloutState::Waiting, 2, "edge-2").await;
 
     let backup = text(&fleet.dir().join("saved.cbsnap"));
-    let config = text(&fleet.config("control-1"));
-    let recovery = text(&fleet.recovery_key());
     fleet.cli.ok(&["backup", "save", &backup]).await;
     for control in fleet.names(Role::Control) {
         fleet.kill(&control);
@@ -43,8 +42,7 @@ async fn heavy_rollout_survives_failover_outage_and_restore() {
     }
     assert_eq!(fleet.reader("edge-3").get("DB").await.unwrap().value, b"old");
 
-    fleet.cli.ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery]).await;
-    fleet.start_node("control-1").await;
+    restore_node(&mut fleet, "control-1", &[&backup]).await;
     until_read(&fleet, "edge-2", "new").await;
     until_rollout(&fleet, RolloutState::Promoted, 2, "").await;
     until_read(&fleet, "edge-3", "new").await;

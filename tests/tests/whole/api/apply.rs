@@ -9,17 +9,17 @@ mod properties;
 mod races;
 mod review;
 
-use std::{fs, path::PathBuf};
+use std::fs;
 
 use access_file::{AccessFile, Plan, Removals};
-use audit_file::AuditLine;
 use client::Client;
+use runtime::RealClock;
 use serde_json::{Value, json};
 use tests::{
     clients::Signer,
     process::{Cli, Fleet, FleetOptions, Run},
+    support::{fleet::text, restores::restore_node},
 };
-use wire::v1::{self, export_audit_reply::Part};
 
 /// A cluster with the issuer `github` and the empty account `acme`.
 struct Fixture {
@@ -59,33 +59,19 @@ impl Fixture {
         self.operate("-a acme apply --export").await
     }
 
-    async fn save_backup(&self) {
-        self.operate(&format!("backup save {}/saved.cbsnap", self.fleet.dir().display())).await;
+    /// Returns a time for [`Self::restore_to`].
+    async fn save_backup(&self) -> String {
+        let dir = self.fleet.dir().join("saved");
+        fs::create_dir(&dir).unwrap();
+        self.operate(&format!("backup save {}/first.cbsnap", dir.display())).await;
+        runtime::date_in_millis(RealClock::wall_millis())
     }
 
-    /// Restores the saved backup with the audit log since then, and returns the restore's report.
-    async fn lose_and_restore(&mut self) -> String {
-        self.export_audit_log().await;
-        self.restore_with_exported_log().await
-    }
-
-    async fn export_audit_log(&self) -> PathBuf {
-        let file = self.fleet.dir().join("audit.jsonl");
-        self.operate(&format!("audit export {}", file.display())).await;
-        file
-    }
-
-    async fn restore_with_exported_log(&mut self) -> String {
-        let dir = self.fleet.dir().display().to_string();
-        self.fleet.kill("control-1");
-        self.fleet.lose_disk("control-1");
-
-        let config = self.fleet.config("control-1").display().to_string();
-        let key = self.fleet.recovery_key().display().to_string();
-        let options = format!("--config {config} --recovery-key-file {key} --audit {dir}/audit.jsonl");
-        let report = self.operate(&format!("backup restore {dir}/saved.cbsnap {options}")).await;
-        self.fleet.start_node("control-1").await;
-        report
+    /// Restores the saved backup with the withdrawals since then, and returns the take-over's plan.
+    async fn restore_to(&mut self, time: &str) -> String {
+        let dir = text(&self.fleet.dir().join("saved"));
+        self.operate(&format!("backup save {dir}/last.cbsnap")).await;
+        restore_node(&mut self.fleet, "control-1", &[&dir, "--at", time]).await.stdout
     }
 
     async fn plan(&self, file: &str) -> Plan {
@@ -400,14 +386,14 @@ async fn replaced_rule_ends_its_logins_and_does_not_return_with_a_restore() {
     let with_rule =
         |id| file(&format!("[members.ci]\n[rules.\"github/ci\"]\nmember = \"ci\"\nclaims.repository_id = {id}"));
     fixture.apply(0, "", &with_rule(7)).await;
-    fixture.save_backup().await;
+    let saved = fixture.save_backup().await;
     let job = fixture.log_in("7").await;
 
     assert_has(&fixture.apply(0, "", &with_rule(8)).await.stdout, &["~ rule github/ci", "also ends: 1 login"]);
     job.expect(4, &["whoami"]).await;
     fixture.log_in("8").await;
 
-    fixture.lose_and_restore().await;
+    fixture.restore_to(&saved).await;
     assert_eq!(fixture.export().await, file("\n[members.ci]\n"));
 }
 
@@ -418,15 +404,15 @@ async fn restore_keeps_an_undeleted_app_without_its_credentials() {
     let rule = "[rules.\"github/blog\"]\nconsumer = \"blog\"\nclaims.repository_id = 7";
     fixture.apply(0, "", &file(&format!("{apps}\n{rule}"))).await;
     fixture.operate("-a acme consumer bind blog --store shared\n-a acme consumer token create blog").await;
-    fixture.save_backup().await;
+    let saved = fixture.save_backup().await;
 
     fixture
         .operate("-a acme app delete blog --yes\n-a acme app delete blog --undo\n-a acme app delete gone --yes")
         .await;
-    let report = fixture.lose_and_restore().await;
+    let report = fixture.restore_to(&saved).await;
 
-    assert_has(&report, &["1 consumer token, 1 binding, 1 rule, 1 read grant", "store gone in acme is restored, but"]);
-    assert!(!report.contains("store blog"), "{report}");
+    assert_has(&report, &["of worker/blog in acme", "rule github/blog", "read grant of ana", "of worker/gone in acme"]);
+    assert_eq!(fixture.operate("--format json -a acme consumer token list blog").await.trim(), "[]");
     assert_has(&fixture.operate("-a acme consumer bindings blog").await, &["blog/*", "shared/*"]);
 }
 
@@ -439,62 +425,17 @@ async fn restore_gives_an_undeleted_app_only_the_bindings_that_came_back() {
         consumer bind blog prod/LOST; \
         app create shop; app delete shop --yes; consumer create shop; consumer bind shop prod/KEPT";
     fixture.operate(&in_acme(before)).await;
-    fixture.save_backup().await;
+    let saved = fixture.save_backup().await;
 
     fixture.operate(&in_acme("app delete blog --yes; secret delete prod/LOST --yes")).await;
     let undone = fixture.fleet.cli.expect(1, &["-a", "acme", "app", "delete", "blog", "--undo"]).await;
     assert_has(&undone.stderr, &["blog is incomplete", "LOST"]);
     fixture.operate(&in_acme("consumer delete shop --yes; app delete shop --undo")).await;
-    assert_has(&fixture.lose_and_restore().await, &["worker/shop in acme was undeleted"]);
+    assert_has(&fixture.restore_to(&saved).await, &["binding LOST of worker/blog", "binding KEPT of worker/shop"]);
 
     let bindings = fixture.operate("-a acme consumer bindings").await;
     assert!(bindings.contains("prod/KEPT") && !bindings.contains("LOST") && !bindings.contains("shop"), "{bindings}");
     assert_has(&fixture.operate("-a acme --format json app show blog").await, &["NODE_OPTIONS"]);
-}
-
-/// The CLI of 0.2.0 exports each entry's stored bytes, but not the field `changes`.
-#[tokio::test(flavor = "multi_thread")]
-async fn restore_keeps_the_bindings_of_an_undeleted_app_with_an_older_export() {
-    let mut fixture = Fixture::start().await;
-    fixture.apply(0, "", &file("[stores.shared]\n[apps.blog]\nstores = [\"shared\"]")).await;
-    fixture.save_backup().await;
-    fixture.operate("-a acme app delete blog --yes\n-a acme app delete blog --undo").await;
-
-    let export = fixture.export_audit_log().await;
-    let remove_changes = |line: &str| {
-        let mut entry: Value = serde_json::from_str(line).unwrap();
-        entry.as_object_mut().unwrap().remove("changes");
-        entry.to_string() + "\n"
-    };
-    fs::write(&export, fs::read_to_string(&export).unwrap().lines().map(remove_changes).collect::<String>()).unwrap();
-    let verified = fixture.fleet.cli.expect(1, &["audit", "verify", export.to_str().unwrap()]).await;
-    assert_has(&(verified.stdout + &verified.stderr), &["`changes`", "were removed"]);
-
-    // An older CLI knows neither the changes nor the signature that covers them.
-    let mut parts = fixture.client.export_audit(v1::ExportAuditRequest::default()).await.unwrap();
-    let mut lines = String::new();
-    while let Some(part) = parts.next().await.unwrap() {
-        let line = match part {
-            Part::Begin(begin) => AuditLine::Begin(begin.into()),
-            Part::Entry(entry) => AuditLine::Entry(entry.into()),
-            Part::End(end) => AuditLine::End(v1::AuditEnd { full_signature: String::new(), ..end }.into()),
-        };
-        lines += &remove_changes(&serde_json::to_string(&line).unwrap());
-    }
-    fs::write(&export, lines).unwrap();
-
-    fixture.restore_with_exported_log().await;
-    assert_has(&fixture.operate("-a acme consumer bindings blog").await, &["blog/*", "shared/*"]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn restore_names_the_limits_that_it_reverts() {
-    let mut fixture = Fixture::start().await;
-    fixture.operate("-a acme store create shop").await;
-    fixture.save_backup().await;
-
-    fixture.operate("-a acme account quota set --bytes 1MiB\n-a acme store edit shop --versions 2 --yes").await;
-    assert_has(&fixture.lose_and_restore().await, &["edit-limits", "store shop in acme had its version limit changed"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

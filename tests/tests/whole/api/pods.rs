@@ -9,7 +9,7 @@ use serde_json::json;
 use tests::{
     clients::Signer,
     process::{Fleet, FleetOptions, Ports, Server, until},
-    support::api::text,
+    support::{api::text, restores::restore_node},
 };
 
 async fn until_readiness(server: &Server, status: u16) {
@@ -191,11 +191,10 @@ async fn revocation_warns_if_the_machine_could_rejoin() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revoked_machine_cannot_rejoin_after_a_restore() {
-    let mut fleet = Fleet::start(1, 0).await;
+    let mut fleet = Fleet::start(1, 1).await;
     let mut ports = Ports::default();
     let kubernetes = Signer::register(&fleet.cli, "kubernetes").await;
     fleet.cli.ok(&["issuer", "rule", "create", "kubernetes/edges", "--service-account", "shop/edge", "--edge"]).await;
-    let dir = fleet.dir().to_owned();
     let mut start_edge = async |fleet: &Fleet, machine: &str, disk: &str| {
         start_edge(fleet, &kubernetes, &mut ports, machine, machine, disk).await
     };
@@ -203,30 +202,16 @@ async fn revoked_machine_cannot_rejoin_after_a_restore() {
         until_readiness(&start_edge(&fleet, machine, "first").await, 200).await;
     }
 
-    let [backup, export, config, recovery] =
-        [dir.join("saved.cbsnap"), dir.join("audit.jsonl"), fleet.config("control-1"), fleet.recovery_key()]
-            .map(|path| path.display().to_string());
+    let backup = fleet.dir().join("saved.cbsnap").display().to_string();
     fleet.cli.ok(&["backup", "save", &backup]).await;
 
-    // The following changes come after the backup, so the restore learns of them only from the audit export.
-    until_readiness(&start_edge(&fleet, "late", "first").await, 200).await;
-    fleet.cli.ok(&["node", "revoke", "late", "--yes"]).await;
+    // The restore learns of these changes only from the remaining edge.
     fleet.cli.ok(&["node", "remove", "removed", "--yes"]).await;
     fleet.cli.ok(&["node", "revoke", "revoked", "--yes"]).await;
-    fleet.cli.ok(&["issuer", "rule", "create", "kubernetes/later", "--service-account", "shop/other", "--edge"]).await;
-    fleet.cli.ok(&["audit", "export", &export]).await;
+    let operator = fleet.operator();
+    operator.until_live(operator.create_bound("DB", b"one").await).await;
 
-    fleet.kill("control-1");
-    fleet.lose_disk("control-1");
-    let restored = fleet
-        .cli
-        .ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export])
-        .await;
-    let output = format!("{restored:?}");
-    let lost = ["the rule kubernetes/later was created after the backup", "its machine can join again"];
-    assert!(lost.iter().all(|line| output.contains(line)), "{output}");
-
-    fleet.start_node("control-1").await;
+    restore_node(&mut fleet, "control-1", &[&backup]).await;
     // A restore replaces the CA, which changes the fingerprint that joining edges pin.
     until("the old CA to be dropped", async || {
         let shown = fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json();

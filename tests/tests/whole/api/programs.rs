@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tests::{
     process::{Fleet, until},
-    support::fleet::text,
+    support::{fleet::text, restores::restore_node},
 };
 use tonic::{Code, Request, transport::Channel};
 use types::Position;
@@ -105,16 +105,12 @@ async fn etag_does_not_repeat_after_a_restore() {
             v1::WriteSecretsRequest { store: Some(fleet.operator().store()), put: vec![put], ..Default::default() };
         fleet.operator().client.write_secrets(request).await.map(|mut reply| reply.secrets.remove(0).etag)
     };
-    let [backup, config, key] =
-        [fleet.dir().join("a.cbsnap"), fleet.config("control-1"), fleet.recovery_key()].map(|path| text(&path));
+    let backup = text(&fleet.dir().join("a.cbsnap"));
     let mut earlier = vec![set(&fleet, "saved", "").await.unwrap()];
     fleet.cli.ok(&["backup", "save", &backup]).await;
     earlier.push(set(&fleet, "next", "").await.unwrap());
 
-    fleet.kill("control-1");
-    fleet.lose_disk("control-1");
-    fleet.cli.ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &key]).await;
-    fleet.start_node("control-1").await;
+    restore_node(&mut fleet, "control-1", &[&backup]).await;
 
     for etag in earlier {
         assert_eq!(set(&fleet, "stale", &etag).await.unwrap_err().error.reason, "condition_failed");

@@ -12,6 +12,7 @@ use tests::{
     support::{
         domains::{read, run, until_read},
         fleet::{find_observation, text, until_diagnosed},
+        restores::restore_node,
     },
 };
 use types::{Hash, KekEpoch, NodeId};
@@ -152,7 +153,10 @@ async fn edge_cannot_decrypt_values_outside_its_domains() {
     write(&fleet, "set", &global, "global 3").await;
     history.push(state(&fleet).await);
 
-    restore(&mut fleet).await;
+    // A restore creates a new epoch in each domain.
+    let backup = text(&fleet.dir().join("domains.cbsnap"));
+    fleet.cli.ok(&["backup", "save", &backup]).await;
+    restore_node(&mut fleet, "control-1", &[&backup]).await;
     write(&fleet, "set", &global, "global 4").await;
     write(&fleet, "set", "vault/EU", "eu 3").await;
     history.push(state(&fleet).await);
@@ -231,19 +235,4 @@ async fn move_store_under_lookups(fleet: &Fleet) {
 
     run(fleet, "secret undelete moving/DELETED --wait").await;
     assert_eq!(read(fleet, "edge-eu", "DELETED").await.as_deref(), Ok("moved while deleted"));
-}
-
-/// Wipes the control node and restores it from a backup, which creates a new epoch in each domain.
-async fn restore(fleet: &mut Fleet) {
-    let backup = text(&fleet.dir().join("domains.cbsnap"));
-    let config = text(&fleet.config("control-1"));
-    fleet.cli.ok(&["backup", "save", &backup]).await;
-
-    fleet.kill("control-1");
-    fleet.lose_disk("control-1");
-    fleet
-        .cli
-        .ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())])
-        .await;
-    fleet.start_node("control-1").await;
 }

@@ -60,7 +60,7 @@ async fn staging_edge_opens_no_production_value_that_it_never_held() {
     );
     let mut history = vec![state(&fleet).await];
 
-    // The backup is older than the move and the removal, which the restore must repeat.
+    // The backup is older than the move and the removal, which only the edges' replicas have.
     let backup = text(&fleet.dir().join("before.cbsnap"));
     run(&fleet, &format!("backup save {backup}")).await;
     run(&fleet, "store move mover --environment prod --yes").await;
@@ -78,9 +78,7 @@ async fn staging_edge_opens_no_production_value_that_it_never_held() {
     write(&fleet, "set", "shop-prod/KEY", "prod after the rotation").await;
     history.push(state(&fleet).await);
 
-    let audit = text(&fleet.dir().join("audit.jsonl"));
-    run(&fleet, &format!("audit export {audit}")).await;
-    restore_node(&mut fleet, "control-1", &[&backup, "--audit", &audit]).await;
+    restore_node(&mut fleet, "control-1", &[&backup]).await;
     write(&fleet, "set", "shop-prod/KEY", "prod after the restore").await;
     write(&fleet, "set", "mover/KEY", "prod after the restored move").await;
     assert_eq!(get(&fleet, 0, "prod-1", "mover").await.trim(), "prod after the restored move");
@@ -92,9 +90,9 @@ async fn staging_edge_opens_no_production_value_that_it_never_held() {
     assert_eq!(keep_production(of_both), ["prod after the move", "prod-1"]);
 }
 
-/// Goes back to a backup from before several moves and renames. The restore learns of them from the audit log, or else
-/// from a later backup.
-async fn check_restore_keeps_boundaries(uses_audit: bool) {
+/// Goes back to a backup from before several moves and renames. The restore learns of them from a later backup.
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_to_an_earlier_time_keeps_boundaries() {
     let mut fleet = Fleet::start(1, 0).await;
     let run_all = async |fleet: &Fleet, lines: &str| {
         for line in lines.lines() {
@@ -120,7 +118,7 @@ async fn check_restore_keeps_boundaries(uses_audit: bool) {
     run_all(&fleet, before).await;
     let directory = fleet.dir().join("saved");
     std::fs::create_dir(&directory).unwrap();
-    let [first, second, audit] = ["1.cbsnap", "2.cbsnap", "../audit.jsonl"].map(|name| text(&directory.join(name)));
+    let [first, second] = ["1.cbsnap", "2.cbsnap"].map(|name| text(&directory.join(name)));
     run(&fleet, &format!("backup save {first}")).await;
     let at = runtime::date_in_millis(runtime::RealClock::wall_millis());
 
@@ -149,24 +147,21 @@ async fn check_restore_keeps_boundaries(uses_audit: bool) {
     fleet.kill("box");
     fleet.lose_disk("box");
     fleet.add_edge("box").await;
-    run_all(&fleet, &format!("backup save {second}\naudit export {audit}")).await;
+    run(&fleet, &format!("backup save {second}")).await;
 
-    let directory = text(&directory);
-    let source =
-        if uses_audit { vec![&directory, "--at", &at, "--audit", &audit] } else { vec![&directory, "--at", &at] };
+    let plan = restore_node(&mut fleet, "control-1", &[&text(&directory), "--at", &at]).await.json();
     assert_contains(
-        &restore_node(&mut fleet, "control-1", &source).await.stdout,
-        &["are in the environment restore-hold", "demoted in shop (moved to staging)", "emptied in shop (moved"],
+        &plan["withdrawn"].to_string(),
+        &["node box", "the store promoted", "the store shared", "the store demoted", "the store emptied"],
     );
 
-    write(&fleet, "set", "promoted/KEY", "prod").await;
-    assert_eq!(get(&fleet, 0, "web", "promoted").await.trim(), "prod");
-    for edge in ["test", "box"] {
-        assert_contains(&get(&fleet, 4, edge, "promoted").await, &["not in the environment"]);
-    }
-    assert_contains(&pipe(&fleet, 0, "", "consumer bindings promoted").await, &["shared"]);
+    // A store that has moved reaches neither its former edges nor its later ones.
+    write(&fleet, "set", "live/KEY", "after the restore").await;
+    write(&fleet, "create", "back/LATER", "after the restore").await;
     for edge in ["test", "web"] {
-        assert_contains(&get(&fleet, 4, edge, "demoted").await, &["not in the environment"]);
+        for app in ["promoted", "demoted"] {
+            get(&fleet, 4, edge, app).await;
+        }
     }
     for (edge, app) in [("test", "bill"), ("test", "next"), ("web", "back")] {
         assert_eq!(get(&fleet, 0, edge, app).await.trim(), "saved");
@@ -179,16 +174,6 @@ async fn check_restore_keeps_boundaries(uses_audit: bool) {
         if run.stdout.contains("saved") { Ok(()) } else { Err(format!("{run:?}")) }
     })
     .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn restore_with_the_audit_log_keeps_boundaries() {
-    check_restore_keeps_boundaries(true).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn restore_with_a_later_backup_keeps_boundaries() {
-    check_restore_keeps_boundaries(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

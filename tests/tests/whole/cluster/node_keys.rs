@@ -5,7 +5,10 @@ use std::{fs, path::PathBuf};
 
 use tests::{
     process::Fleet,
-    support::fleet::{find_observation, log, text, until_diagnosed, until_replaced, until_served_fresh},
+    support::{
+        fleet::{find_observation, log, text, until_diagnosed, until_replaced, until_served_fresh},
+        restores::restore_node,
+    },
 };
 
 type Files = Vec<(PathBuf, Vec<u8>)>;
@@ -85,30 +88,22 @@ async fn old_node_key_cannot_unwrap_new_kek() {
     until_diagnosed(&fleet, &[("control_locked", "control-1")]).await;
 }
 
-/// The restore learns of the key replacement from an audit export.
+/// The restore learns of the key replacement from the edge's replica.
 #[tokio::test(flavor = "multi_thread")]
 async fn replaced_node_keys_stay_invalid_after_restore() {
     let mut fleet = Fleet::start(1, 1).await;
     fleet.operator().until_live(fleet.operator().create_bound("DB", b"before").await).await;
-    let [backup, export] = ["all.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
+    let backup = text(&fleet.dir().join("all.cbsnap"));
     fleet.cli.ok(&["backup", "save", &backup]).await;
 
     let stolen = add_keeper(&mut fleet, "edge-1").await;
     fleet.cli.ok(&["key", "rotate", "node", "control-1", "--timeout", "50s"]).await;
     until_replaced(&fleet, 2).await;
-    fleet.cli.ok(&["audit", "export", &export]).await;
-    let verified = fleet.cli.ok(&["--format", "json", "audit", "verify", &export]).await.json();
 
-    fleet.kill("control-1");
-    fleet.lose_disk("control-1");
+    restore_node(&mut fleet, "control-1", &[&backup]).await;
+    fleet.operator().set("DB", b"after").await;
+    until_served_fresh(&fleet, "edge-1", b"after").await;
+
     launch_thief(&mut fleet, "edge-1", &stolen);
-
-    let config = text(&fleet.config("control-1"));
-    let key = text(&fleet.recovery_key());
-    let restore = ["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &key, "--audit", &export];
-    assert!(fleet.cli.expect(1, &restore).await.stderr.contains("add --audit-signer"));
-
-    fleet.cli.ok(&[&restore[..], &["--audit-signer", verified["signed_by"].as_str().unwrap()]].concat()).await;
-    fleet.start_node("control-1").await;
     until_diagnosed(&fleet, &[("old_key_used", "edge-1")]).await;
 }

@@ -283,7 +283,7 @@ async fn voter_stops_when_its_log_has_diverged() {
     )
     .await;
     for node in [&rolled_back, &lagging] {
-        tests::support::fleet::until_not_ready(&mut fleet, node, "an edge's copy is saved").await;
+        tests::support::fleet::until_not_ready(&mut fleet, node, "has lost").await;
     }
 
     let backup = save_from_data(&fleet, &holder).await;

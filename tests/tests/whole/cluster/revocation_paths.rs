@@ -10,7 +10,7 @@ use tests::{
     process::{Disks, Fleet, FleetOptions, Reader, Tier, until, until_within},
     support::{
         fleet::{restore_disk_image, save_disk_image, text, until_diagnosed, until_not_ready},
-        restores::{drop_former_authorities, restore_from_data, restore_node},
+        restores::{drop_former_authorities, restore_from_data, restore_node, restore_on_hold, take_over},
         stalls::HUNG,
     },
 };
@@ -66,7 +66,8 @@ async fn edge_learns_of_its_own_revocation_after_its_ca_was_dropped() {
 async fn running_edges_stop_when_a_restore_revokes_them() {
     let mut row = Row::start_with(1, String::new()).await;
     let backup = row.save_backup().await;
-    restore_node(&mut row.fleet, CONTROL, &[&backup, "--revoke", "direct", "--revoke", "relayed"]).await;
+    restore_on_hold(&mut row.fleet, CONTROL, &[&backup]).await;
+    take_over(&mut row.fleet, CONTROL, &["--revoke", "direct", "--revoke", "relayed"]).await;
     row.until_revoked(["direct", "relayed"]).await;
 }
 
@@ -182,7 +183,8 @@ async fn rotate_and_restore(row: &mut Row) {
         let backup = row.save_backup().await;
         row.fleet.kill(CONTROL);
         row.fleet.change_address(CONTROL).await;
-        restore_node(&mut row.fleet, CONTROL, &[&backup]).await;
+        restore_on_hold(&mut row.fleet, CONTROL, &[&backup]).await;
+        take_over(&mut row.fleet, CONTROL, &["--without-edges", "--confirm-access"]).await;
         drop_former_authorities(&row.fleet, CONTROL, number).await;
 
         row.fleet.cli.ok(&["cluster", "ca", "rotate", "--yes"]).await;
@@ -224,7 +226,7 @@ async fn roll_back(row: &mut Row) {
     }
     row.fleet.launch(CONTROL);
     row.fleet.launch("relay");
-    until_not_ready(&mut row.fleet, CONTROL, "an edge's copy is saved").await;
+    until_not_ready(&mut row.fleet, CONTROL, "has lost").await;
     row.fleet.thaw("direct");
     row.outlast_certificates().await;
 
@@ -238,7 +240,7 @@ async fn replace_cluster(row: &mut Row) {
     for node in former {
         row.fleet.kill(node);
     }
-    restore_node(&mut row.fleet, CONTROL, &[&backup, "--stop-former-nodes"]).await;
+    restore_node(&mut row.fleet, CONTROL, &[&backup]).await;
     drop_former_authorities(&row.fleet, CONTROL, 2).await;
     row.outlast_certificates().await;
 

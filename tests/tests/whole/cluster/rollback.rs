@@ -12,12 +12,15 @@ use state::BatchStatement;
 use tests::{
     process::{Fleet, FleetOptions, Ports, Server, raw, until},
     support::{
+        apps::assert_contains,
         fleet::{
-            client_without_retries, find_observation, hash_files, metric, other_controls, restore_disk_image,
-            save_disk_image, text, until_diagnosed, until_healthy, until_not_ready, until_served_fresh,
+            client_without_retries, find_observation, metric, other_controls, restore_disk_image, save_disk_image,
+            text, until_diagnosed, until_healthy, until_not_ready, until_served_fresh,
         },
         repair::{start_cluster, until_logged},
-        restores::{drop_former_authorities, restore_from_data, restore_node},
+        restores::{
+            drop_former_authorities, restore_from_data, restore_node, restore_on_hold, take_over, try_take_over,
+        },
         stalls::until_denied,
     },
 };
@@ -76,7 +79,7 @@ async fn forked_control_plane_stops_and_continues_with_the_lost_withdrawals() {
     }
     assert!(operator.set("DB", b"other").await.1 > lost);
     fleet.launch("edge-3");
-    until_not_ready(&mut fleet, CONTROL, "an edge's copy is saved").await;
+    until_not_ready(&mut fleet, CONTROL, "has lost").await;
 
     // The stop survives a restart without the edge.
     fleet.stop("edge-3").await;
@@ -88,23 +91,32 @@ async fn forked_control_plane_stops_and_continues_with_the_lost_withdrawals() {
     until_denied(&fleet, CONTROL, "UNBOUND", ErrorKind::Unavailable).await;
     fleet.cli.ok(&["backup", "save", &text(&fleet.dir().join("a.cbsnap"))]).await;
 
-    let restored = restore_from_data(&mut fleet, CONTROL).await;
-    assert!(
-        restored.stderr.contains("cannot be checked") && restored.stdout.contains("1 edge (edge-2)"),
-        "{restored:?}"
-    );
-    drop_former_authorities(&fleet, CONTROL, 2).await;
+    restore_own_data_on_hold(&mut fleet).await;
     for edge in ["edge-1", "edge-3"] {
         fleet.launch(edge);
-        until_served_fresh(&fleet, edge, b"other").await;
-
-        let reader = fleet.reader(edge);
-        assert_eq!(reader.get("LATER").await.unwrap().value, b"kept");
-        assert_eq!(reader.get("UNBOUND").await.unwrap_err().kind(), ErrorKind::NotBound);
-        assert_eq!(reader.get("UNSCOPED").await.unwrap_err().kind(), ErrorKind::ScopeNotAllowed);
-        assert!(reader.get("DELETED").await.is_err());
-        assert_eq!(hash_files(&fleet.data(edge).join("feed/before-restore")).len(), 1);
     }
+    until("both histories to be offered", async || {
+        let run = try_take_over(&fleet, CONTROL, &["--dry-run"]).await;
+        if run.code != 0 && run.stderr.contains("--history backup") { Ok(()) } else { Err(format!("{run:?}")) }
+    })
+    .await;
+
+    let plan = take_over(&mut fleet, CONTROL, &["--history", "backup", "--confirm-access"]).await.json();
+    assert_contains(&plan["withdrawn"].to_string(), &["node edge-2"]);
+    assert_contains(&plan["lost"].to_string(), &["new node edge-3", "default/DB"]);
+    assert_contains(&plan["to_check"].to_string(), &["default/DELETED"]);
+    drop_former_authorities(&fleet, CONTROL, 2).await;
+    until_served_fresh(&fleet, "edge-1", b"other").await;
+
+    let reader = fleet.reader("edge-1");
+    assert_eq!(reader.get("LATER").await.unwrap().value, b"kept");
+    assert_eq!(reader.get("UNBOUND").await.unwrap_err().kind(), ErrorKind::NotBound);
+    assert_eq!(reader.get("UNSCOPED").await.unwrap_err().kind(), ErrorKind::ScopeNotAllowed);
+}
+
+async fn restore_own_data_on_hold(fleet: &mut Fleet) {
+    let old = text(&fleet.data(CONTROL).with_extension("old"));
+    restore_on_hold(fleet, CONTROL, &["--from-data", &old]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,22 +134,19 @@ async fn rollback_to_before_a_key_rotation_is_noticed() {
 
     restore_disk_image(&mut fleet, CONTROL);
     fleet.launch(CONTROL);
-    until_logged(&fleet, "edge-1", "with a former key has lost history").await;
+    until_not_ready(&mut fleet, CONTROL, "has lost").await;
     assert_rejects_writes(&fleet).await;
 
-    let evidence = fleet.data(CONTROL).join("lost-history");
-    until("the saved position", async || fs::metadata(evidence.join("position")).map_err(|error| error.to_string()))
-        .await;
-    fs::copy(fleet.data("edge-1").join("feed/replica"), evidence.join("replica")).unwrap();
-    let restored = restore_from_data(&mut fleet, CONTROL).await;
-    assert!(
-        restored.stdout.lines().any(|line| line.starts_with("withdrawn") && line.ends_with("1 binding")),
-        "{restored:?}"
-    );
+    let plan = restore_from_data(&mut fleet, CONTROL).await.json();
+    assert_contains(&plan["withdrawn"].to_string(), &["binding UNBOUND"]);
+    drop_former_authorities(&fleet, CONTROL, 2).await;
+    fleet.operator().set("DB", b"two").await;
+    until_served_fresh(&fleet, "edge-1", b"two").await;
+    assert_eq!(fleet.reader("edge-1").get("UNBOUND").await.unwrap_err().kind(), ErrorKind::NotBound);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn worker_keeps_its_identity_if_a_later_deployment_is_lost() {
+async fn worker_keeps_its_identity_if_a_later_deployment_is_discarded() {
     let mut fleet = start_cluster(1, 1, "").await;
     super::relays::deploy(&fleet, "first").await;
     let consumers = fleet.cli.ok(&["consumer", "list"]).await.stdout;
@@ -151,9 +160,11 @@ async fn worker_keeps_its_identity_if_a_later_deployment_is_lost() {
     super::relays::deploy(&fleet, "second").await;
     restore_disk_image(&mut fleet, CONTROL);
     fleet.launch(CONTROL);
-    until_not_ready(&mut fleet, CONTROL, "an edge's copy is saved").await;
+    until_not_ready(&mut fleet, CONTROL, "has lost").await;
 
-    assert!(restore_from_data(&mut fleet, CONTROL).await.stdout.contains("the Worker shop has its previous version"));
+    restore_own_data_on_hold(&mut fleet).await;
+    let plan = take_over(&mut fleet, CONTROL, &["--history", "backup", "--confirm-access"]).await.json();
+    assert_contains(&plan["lost"].to_string(), &["Worker shop"]);
     drop_former_authorities(&fleet, CONTROL, 2).await;
     assert!(fleet.cli.ok(&["consumer", "list"]).await.stdout.contains(identity));
 }
@@ -174,9 +185,7 @@ async fn lying_edge_cannot_stop_the_control_plane() {
         HistoryClient::new(channel.clone())
             .compare(SignedPosition { seal_encoded, signer_sets_encoded: Vec::new() })
             .await
-            .unwrap()
-            .get_ref()
-            .wants_replica
+            .unwrap();
     };
 
     let key_file = fs::read(fleet.data(CONTROL).join("identity/signing.key")).unwrap();
@@ -191,18 +200,19 @@ async fn lying_edge_cannot_stop_the_control_plane() {
     };
     let elsewhere = BatchStatement { position: Position { generation: Generation::new(2), ..ahead.position }, ..ahead };
 
-    assert!(!compare(&liar, ahead).await);
-    assert!(!compare(&signer, elsewhere).await);
+    compare(&liar, ahead).await;
+    compare(&signer, elsewhere).await;
     let replacement = Replacement { signature: liar.sign_bytes(b"replaced").to_vec().into() };
     SuccessionClient::new(channel.clone()).replace(replacement).await.unwrap_err();
     fleet.operator().set("DB", b"still writable").await;
 
-    assert!(compare(&signer, ahead).await, "only the signature was wrong");
+    // Only the signature was wrong.
+    compare(&signer, ahead).await;
     assert_rejects_writes(&fleet).await;
 }
 
 /// Restores the backup at other addresses while the fleet runs.
-async fn restore_beside(fleet: &Fleet, ports: &mut Ports, name: &str, options: &[&str]) -> (Server, String) {
+async fn restore_beside(fleet: &Fleet, ports: &mut Ports, name: &str) -> Server {
     let [grpc, health] = [(); 2].map(|()| ports.claim().unwrap());
     let settings = format!(
         "[node]\nname = {name:?}\ndata_dir = {:?}\n[listen]\ngrpc = \"{grpc}\"\nhealth = \"{health}\"\n",
@@ -212,12 +222,9 @@ async fn restore_beside(fleet: &Fleet, ports: &mut Ports, name: &str, options: &
 
     let [backup, config, key] =
         [fleet.dir().join("a.cbsnap"), fleet.config(name), fleet.recovery_key()].map(|path| text(&path));
-    fleet
-        .cli
-        .ok(&[&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &key], options].concat())
-        .await;
+    fleet.cli.ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &key]).await;
     let log = fleet.logs().join(format!("{name}.log"));
-    (Server::start(name, &["server", "control", "--config", &config], &[], &log, Some(health)), grpc.to_string())
+    Server::start(name, &["server", "control", "--config", &config], &[], &log, Some(health))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -227,32 +234,31 @@ async fn restore_stops_production_only_on_request_and_reversibly() {
     fleet.cli.ok(&["backup", "save", &text(&fleet.dir().join("a.cbsnap"))]).await;
     fleet.add_voter("control-2").await;
 
-    let contexts = tests::support::fleet::contexts(&fleet);
-    let production = fs::read(&contexts).unwrap();
-    let (rehearsal, address) = restore_beside(&fleet, &mut ports, "rehearsal", &[]).await;
-    let mut at_copy = cli_core::Contexts::load(&contexts).unwrap();
-    for context in at_copy.contexts.values_mut() {
-        context.control.clone_from(&address);
-        context.members.clear();
-    }
-    at_copy.save(&contexts).unwrap();
-    until("a warning", async || {
-        let run = fleet.cli.try_run(&["doctor"]).await;
-        if run.stdout.contains("may still run") { Ok(()) } else { Err(format!("{run:?}")) }
+    let copy = restore_beside(&fleet, &mut ports, "copy").await;
+    until("the take-over to be rejected", async || {
+        let run = try_take_over(&fleet, "copy", &["--without-edges"]).await;
+        if run.code != 0 && run.stderr.contains("still runs") { Ok(()) } else { Err(format!("{run:?}")) }
     })
     .await;
-    fs::write(&contexts, production).unwrap();
     fleet.operator().set("DB", b"two").await;
     until_served_fresh(&fleet, "edge-1", b"two").await;
-    rehearsal.kill();
 
-    // The second voter is not in the backup.
+    // Production is down during the take-over. Its second voter is not in the backup.
     let voters = [CONTROL, "control-2"];
-    let (mistake, _) = restore_beside(&fleet, &mut ports, "mistake", &["--stop-former-nodes"]).await;
+    for node in voters {
+        fleet.stop(node).await;
+    }
+    assert_contains(&try_take_over(&fleet, "copy", &[]).await.stderr, &["add --without-edges"]);
+    let mistake = try_take_over(&fleet, "copy", &["--without-edges"]).await;
+    assert_eq!(mistake.code, 0, "{mistake:?}");
+
+    fleet.launch("control-2");
+    fleet.until_health("control-2", "/livez", 200).await;
+    fleet.launch(CONTROL);
     for node in voters {
         assert_eq!(fleet.server(node).until_exit().await.code(), Some(1));
     }
-    mistake.kill();
+    copy.kill();
     fleet.launch(CONTROL);
     assert_eq!(fleet.server(CONTROL).until_exit().await.code(), Some(1));
 
@@ -266,7 +272,7 @@ async fn restore_stops_production_only_on_request_and_reversibly() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edges_help_to_stop_former_nodes_that_the_restored_one_cannot_know() {
+async fn edges_help_to_stop_former_nodes_that_the_backup_lacks() {
     let mut fleet = start_cluster(1, 1, "").await;
     let backup = text(&fleet.dir().join("a.cbsnap"));
     fleet.cli.ok(&["backup", "save", &backup]).await;
@@ -277,7 +283,7 @@ async fn edges_help_to_stop_former_nodes_that_the_restored_one_cannot_know() {
     fleet.kill(CONTROL);
     save_disk_image(&fleet, CONTROL);
 
-    restore_node(&mut fleet, CONTROL, &[&backup, "--stop-former-nodes"]).await;
+    restore_node(&mut fleet, CONTROL, &[&backup]).await;
     let kept = fleet.data("edge-1").join("feed/replacements");
     until("the edge to keep the signature", async || fs::metadata(&kept).map_err(|error| error.to_string())).await;
     assert_stops_as_replaced(&mut fleet, "control-2").await;

@@ -6,6 +6,7 @@ use tests::{
     process::{Fleet, Server, Tier, until},
     support::{
         fleet::text,
+        restores::restore_node,
         rollouts::{roll_out, start, until_read, until_rollout},
     },
 };
@@ -21,13 +22,11 @@ async fn until_inspected(fleet: &Fleet, value: &str) {
     .await;
 }
 
-/// The restore learns of the abort and the pause from an audit export.
+/// The restore learns of the abort from the edge's replica, and pauses every other rollout.
 #[tokio::test(flavor = "multi_thread")]
 async fn rollouts_stay_aborted_or_paused_after_restore() {
     let mut fleet = Fleet::start(1, 1).await;
-    let [backup, export] = ["saved.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
-    let config = text(&fleet.config("control-1"));
-    let recovery = text(&fleet.recovery_key());
+    let backup = text(&fleet.dir().join("saved.cbsnap"));
     for name in ["DB", "API"] {
         fleet.operator().create_bound(name, b"old").await;
         let run = fleet
@@ -40,18 +39,15 @@ async fn rollouts_stay_aborted_or_paused_after_restore() {
     fleet.cli.ok(&["backup", "save", &backup]).await;
     fleet.cli.ok(&["rollout", "abort", "default/DB"]).await;
     fleet.cli.ok(&["rollout", "pause", "default/API"]).await;
-    fleet.cli.ok(&["audit", "export", &export]).await;
-    fleet.kill("control-1");
-    fleet.lose_disk("control-1");
+    fleet.operator().until_live(fleet.operator().create_bound("LATER", b"value").await).await;
 
-    fleet
-        .cli
-        .ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export])
-        .await;
-    fleet.start_node("control-1").await;
-
-    until_rollout(&fleet, RolloutState::Aborted, 1, "repeated by a restore").await;
+    restore_node(&mut fleet, "control-1", &[&backup]).await;
     let operator = fleet.operator();
+    let (_, position) = operator.set("LATER", b"after").await;
+    assert_eq!(fleet.reader("edge-1").get_at("DB", position).await.unwrap().value, b"old");
+
+    let running = fleet.cli.ok(&["rollout", "list"]).await.stdout;
+    assert!(running.contains("API") && !running.contains("DB"), "{running}");
     let other = operator
         .client
         .show_rollout(v1::ShowRolloutRequest { secret: Some(operator.secret("API")), id: None })

@@ -1,5 +1,4 @@
-//! Recovery from permanent quorum loss. One node's data directory yields a backup and the audit log, and the restore
-//! revives no revoked access.
+//! Recovery from permanent quorum loss. One node's data directory is enough, and a restore revives no revoked access.
 
 use std::{
     fs,
@@ -13,9 +12,14 @@ use serde_json::Value;
 use state::EnvelopeHolder;
 use tests::{
     process::{Fleet, FleetOptions, Readers, until},
-    support::fleet::{client_without_retries, hash_files, log, other_controls, text},
+    support::{
+        apps::assert_contains,
+        fleet::{client_without_retries, context, contexts, hash_files, other_controls, text},
+        repair::until_logged,
+        restores::{restore_from_data, restore_node, restore_on_hold, take_over, try_take_over},
+    },
 };
-use types::{NodeId, Position};
+use types::Position;
 
 async fn json(fleet: &Fleet, arguments: &[&str]) -> Value {
     fleet.cli.ok(&[&["--format", "json"], arguments].concat()).await.json()
@@ -106,12 +110,7 @@ async fn restore_from_sole_survivor_keeps_acknowledged_writes() {
         lines.lines().rev().find_map(|line| serde_json::from_str::<Value>(line).unwrap().get("position").cloned());
     assert_eq!(last.as_ref(), Some(&saved["position"]), "the export reaches as far as the backup");
 
-    fs::rename(&data, fleet.dir().join("old")).unwrap();
-    fleet
-        .cli
-        .ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export])
-        .await;
-    fleet.start_node(&survivor).await;
+    restore_from_data(&mut fleet, &survivor).await;
     until_new_authority(&fleet).await;
 
     let operator = fleet.operator_at(&[&survivor]);
@@ -135,9 +134,7 @@ async fn restore_from_sole_survivor_keeps_acknowledged_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_preserves_revocations_made_after_backup() {
-    let scheduled = tempfile::tempdir().unwrap();
-    let control = format!("\n[backups]\nfolder = \"{}\"\nevery = \"1d\"\n", scheduled.path().display());
-    let mut fleet = Fleet::start_with(1, 2, FleetOptions { control, ..FleetOptions::default() }).await;
+    let mut fleet = Fleet::start(1, 2).await;
     fleet.cli.ok(&["key", "domain", "create", "eu"]).await;
     fleet.add_edge_for_domains("edge-eu", "global,eu").await;
     let operator = fleet.operator();
@@ -157,139 +154,82 @@ async fn restore_preserves_revocations_made_after_backup() {
     while parts.next().await.unwrap().is_some() {}
     assert_eq!(nightly.list_fleet(Default::default()).await.unwrap_err().kind(), wire::ErrorKind::Denied);
 
-    let path = |name: &str| text(&fleet.dir().join(name));
-    let backup = path("a.cbsnap");
-    let export = path("audit.jsonl");
-    let altered = path("altered.jsonl");
-    let restored = path("b.cbsnap");
+    let [backup, restored] = ["a.cbsnap", "b.cbsnap"].map(|name| text(&fleet.dir().join(name)));
     fleet.cli.ok(&["backup", "save", &backup]).await;
 
-    // The backup lacks all of these changes.
+    // Only the edges have these changes.
     fleet.kill("edge-eu");
     fleet.cli.ok(&["consumer", "token", "revoke", "worker/web", &revoked]).await;
-    fleet.cli.ok(&["token", "revoke", backup_token["token_id"].as_str().unwrap()]).await;
-    fleet.cli.ok(&["role", "revoke", "ann", "admin", "--yes"]).await;
     operator.unbind("UNBOUND").await;
     operator.unbind("REBOUND").await;
     operator.bind("REBOUND", "REBOUND").await;
-    operator.set("KEPT", b"lost").await;
     fleet.add_edge("edge-late").await;
     fleet.cli.ok(&["node", "revoke", "edge-eu", "--yes"]).await;
+    operator.until_live(operator.set("KEPT", b"later").await.1).await;
 
-    until("an extra backup after the revocation", async || {
-        let backups = json(&fleet, &["status"]).await["archives"].clone();
-        let names =
-            fs::read_dir(scheduled.path()).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
-        let extra: Vec<_> = names.filter(|name| name != "audit").map(|name| name.ends_with("-extra.cbsnap")).collect();
-        // A larger extra backup may stay beside the newest one.
-        let has_files = (2..=3).contains(&extra.len()) && extra.contains(&true);
-        let is_saved = backups["outdated"] == false && backups["overdue"] == false && has_files;
-        if is_saved { Ok(()) } else { Err(format!("{backups}, {extra:?}")) }
-    })
-    .await;
+    // The operator revokes more on the held node.
+    restore_on_hold(&mut fleet, "control-1", &[&backup]).await;
+    let token = fs::read_to_string(fleet.data("control-1").join("operator.token")).unwrap().trim().to_owned();
+    let mut known = cli_core::Contexts::load(&contexts(&fleet)).unwrap();
+    known.contexts.insert("held".to_owned(), cli_core::Context { token, ..context(&fleet) });
+    known.save(&contexts(&fleet)).unwrap();
+    fleet.cli.ok(&["-c", "held", "consumer", "token", "revoke", "worker/web", &named]).await;
+    fleet.cli.ok(&["-c", "held", "token", "revoke", "nightly"]).await;
+    fleet.cli.ok(&["-c", "held", "role", "revoke", "ann", "admin", "--yes"]).await;
 
-    fleet.cli.ok(&["audit", "export", &export]).await;
-    fleet.kill("control-1");
-    fleet.lose_disk("control-1");
-
-    // Neither a rejected restore nor a dry run leaves any files behind.
-    let config = text(&fleet.config("control-1"));
-    let recovery = text(&fleet.recovery_key());
-    let restore = ["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery];
-    let lines = fs::read_to_string(&export).unwrap();
-    fs::write(
-        &altered,
-        lines.split_inclusive('\n').filter(|line| !line.contains("\"revoke-node\"")).collect::<String>(),
-    )
-    .unwrap();
-    assert!(fleet.cli.expect(1, &[&restore[..], &["--audit", &altered]].concat()).await.stderr.contains("was altered"));
-    fleet.cli.expect(2, &[&restore[..], &["--revoke", "edge-9"]].concat()).await;
-    fleet.cli.expect(2, &[&restore[..], &["--revoke-token", "nobody"]].concat()).await;
-    let plain = json(&fleet, &[&restore[..], &["--dry-run"]].concat()).await;
-    assert!(plain["trusted"].to_string().contains("edge-eu") && plain["withdrawn"] == serde_json::json!([]), "{plain}");
-    assert!(!fleet.data("control-1").exists());
-
-    let report =
-        json(&fleet, &[&restore[..], &["--audit", &export, "--revoke", "edge-2", "--revoke-token", &named]].concat())
-            .await;
-    let kinds: Vec<_> =
-        report["withdrawn"].as_array().unwrap().iter().map(|access| access["kind"].as_str().unwrap()).collect();
-    assert_eq!(
-        kinds,
-        ["edge", "edge", "operator token", "role", "consumer token", "consumer token", "binding"],
-        "{report}"
+    let unknown = try_take_over(&fleet, "control-1", &["--revoke", "edge-9"]).await;
+    assert!(unknown.code != 0 && unknown.stderr.contains("edge-9"), "{unknown:?}");
+    let plan = take_over(&mut fleet, "control-1", &["--revoke", "edge-2", "--confirm-access"]).await.json();
+    assert_contains(
+        &plan["withdrawn"].to_string(),
+        &["node edge-eu", "node edge-2", "token nightly", "role admin of ann", &revoked, &named, "binding UNBOUND"],
     );
-    let to_check = report["to_check"].to_string();
-    assert!(to_check.contains("/KEPT in") && to_check.contains("joined after the backup"), "{to_check}");
-    assert!(report["to_check"][0].as_str().unwrap().ends_with("-extra.cbsnap is newer than this backup"), "{to_check}");
-
-    let list_extra = || {
-        fs::read_dir(scheduled.path())
-            .unwrap()
-            .map(|file| file.unwrap().path())
-            .filter(|path| text(path).ends_with("-extra.cbsnap"))
-    };
-    let last_of_lost = list_extra().max().unwrap();
-
-    fleet.start_node("control-1").await;
-    until("the fleet to show the edge that joined after the backup", async || {
-        let run = fleet.cli.ok(&["--format", "json", "status"]).await;
-        let has_row = run.json()["nodes"].as_array().unwrap().iter().any(|row| row["role"] == "unregistered");
-        if has_row && run.stderr.contains("is not registered") { Ok(()) } else { Err(format!("{run:?}")) }
-    })
-    .await;
+    assert_eq!(plan["key_holders"], serde_json::json!(["edge-1", "edge-late"]));
 
     until_new_authority(&fleet).await;
     let operator = fleet.operator();
     let position = operator.create_bound("NEW", b"written after").await;
-    operator.until_live(position).await;
-    let edge = fleet.reader("edge-1");
-    assert_eq!(edge.get_at("REBOUND", position).await.unwrap().value, b"value");
-    assert!(edge.get("UNBOUND").await.is_err());
+    for edge in ["edge-1", "edge-late"].map(|edge| fleet.reader(edge)) {
+        assert_eq!(edge.get_at("REBOUND", position).await.unwrap().value, b"value");
+        assert_eq!(edge.get("KEPT").await.unwrap().value, b"later");
+        assert!(edge.get("UNBOUND").await.is_err());
+    }
     let tokens = json(&fleet, &["consumer", "token", "list"]).await;
     assert_eq!(
         tokens.as_array().unwrap().iter().map(|token| token["token_id"].as_str().unwrap()).collect::<Vec<_>>(),
         [kept]
     );
+    assert!(!fleet.cli.ok(&["token", "list"]).await.stdout.contains("nightly"));
 
-    until("the edge to learn of its revocation", async || {
-        let log = log(&fleet, "edge-2");
-        if log.contains("revoked") { Ok(()) } else { Err(log) }
-    })
-    .await;
+    until_logged(&fleet, "edge-2", "revoked").await;
     assert!(fleet.reader("edge-2").get("NEW").await.is_err());
-
-    until("an extra backup of the restored cluster", async || {
-        if list_extra().any(|path| path > last_of_lost) { Ok(()) } else { Err("there is none".into()) }
-    })
-    .await;
 
     // No KEK of any domain is wrapped for a revoked edge.
     fleet.cli.ok(&["backup", "save", &restored]).await;
-    let key = seal::RecoveryKey::parse(fs::read_to_string(&recovery).unwrap().trim()).unwrap();
+    let key = seal::RecoveryKey::parse(fs::read_to_string(fleet.recovery_key()).unwrap().trim()).unwrap();
     let state =
         backup::open(fs::File::open(&restored).unwrap(), key.opening(), backup::Origin::Unproven).unwrap().state;
 
-    let revoked_edges = report["withdrawn"].as_array().unwrap().iter().take(2);
-    let revoked_edges: Vec<_> = revoked_edges
-        .map(|edge| EnvelopeHolder::Node(NodeId::new(edge["id"].as_str().unwrap().parse().unwrap())))
-        .collect();
     assert_eq!(state.domains().len(), 2);
     for domain in state.domains() {
         assert!(state.active_kek_epoch(&domain).unwrap().unwrap().n.get() > 1000, "{domain} has a new epoch");
     }
+    let nodes = state.each_node().map(Result::unwrap);
+    let revoked_edges: Vec<_> = nodes.filter(|(_, node)| ["edge-eu", "edge-2"].contains(&node.name.as_str())).collect();
+    assert_eq!(revoked_edges.len(), 2);
     for epoch in state.all_kek_epochs(None, 100).unwrap().items {
-        assert!(
-            revoked_edges.iter().all(|holder| state.envelope(&epoch.domain, epoch.n, *holder).unwrap().is_none()),
-            "{epoch:?}"
-        );
+        for (edge, _) in &revoked_edges {
+            assert!(
+                state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Node(*edge)).unwrap().is_none(),
+                "{epoch:?}"
+            );
+        }
     }
-    assert!(last_of_lost.exists(), "the newest backup of the lost history is kept");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_merges_revocations_from_several_audit_exports() {
-    let mut fleet = Fleet::start_with(1, 0, FleetOptions::default()).await;
+async fn restore_to_an_earlier_time_preserves_revocations_of_operator_access() {
+    let mut fleet = Fleet::start(1, 0).await;
     let operator = fleet.operator();
     operator.create_bound("DB", b"value").await;
     let [(rolled, _), _] = [operator.consumer_token().await, operator.consumer_token().await];
@@ -298,55 +238,19 @@ async fn restore_merges_revocations_from_several_audit_exports() {
         fleet.cli.ok(&["role", "grant", "ann", role]).await;
     }
 
-    let [backup, early, late, whole, second] =
-        ["a.cbsnap", "early", "late", "whole", "second"].map(|name| text(&fleet.dir().join(name)));
-    fleet.cli.ok(&["backup", "save", &backup]).await;
+    let directory = fleet.dir().join("saved");
+    fs::create_dir(&directory).unwrap();
+    fleet.cli.ok(&["backup", "save", &text(&directory.join("1.cbsnap"))]).await;
+    let at = runtime::date_in_millis(runtime::RealClock::wall_millis());
 
-    // Before any restore, revoke one token and roll a token. One audit entry falls into the gap between the exports
-    // `early` and `late`.
     fleet.cli.ok(&["token", "revoke", "nightly"]).await;
-    fleet.cli.ok(&["audit", "export", &early]).await;
-    fleet.cli.ok(&["consumer", "create", "worker/between"]).await;
-    let new = fleet
-        .cli
-        .ok(&["consumer", "token", "roll", "worker/web", &rolled, "--expires-in", "90d", "--format", "json"])
-        .await
-        .json();
-    assert!(new["expires"].is_string(), "the new token never expires");
-
-    fleet.cli.ok(&["audit", "export", &whole]).await;
-    let lines = fs::read_to_string(&whole).unwrap();
-    let roll: Value =
-        serde_json::from_str(lines.lines().find(|line| line.contains("\"roll-consumer-token\"")).unwrap()).unwrap();
-    fleet.cli.ok(&["audit", "export", &late, "--since", roll["time"].as_str().unwrap()]).await;
-    fleet.kill("control-1");
-    fleet.lose_disk("control-1");
-
-    let config = text(&fleet.config("control-1"));
-    let recovery = text(&fleet.recovery_key());
-    let restore = ["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery];
-    let list_withdrawn = |report: &Value| {
-        report["withdrawn"].as_array().unwrap().iter().map(|access| access["kind"].clone()).collect::<Vec<_>>()
-    };
-
-    let report = json(&fleet, &[&restore[..], &["--dry-run", "--audit", &late, "--audit", &early]].concat()).await;
-    assert_eq!(list_withdrawn(&report), ["operator token", "consumer token"], "{report}");
-    assert_eq!(report["withdrawn"][1]["id"], rolled.as_str());
-    assert!(report["to_check"].to_string().contains("are missing from the exports"), "{report}");
-
-    // Restore without the audit exports, which starts a second audit history. The export of that history is signed by a
-    // node that the backup does not contain.
-    fleet.cli.ok(&restore).await;
-    fleet.start_node("control-1").await;
-    until_new_authority(&fleet).await;
     fleet.cli.ok(&["role", "revoke", "ann", "admin", "--yes"]).await;
-    fleet.cli.ok(&["audit", "export", &second]).await;
+    let new = json(&fleet, &["consumer", "token", "roll", "worker/web", &rolled, "--expires-in", "90d"]).await;
+    assert!(new["expires"].is_string(), "the new token never expires");
+    fleet.cli.ok(&["backup", "save", &text(&directory.join("2.cbsnap"))]).await;
 
-    let verified = json(&fleet, &["audit", "verify", &second]).await;
-    let both = [&restore[..], &["--dry-run", "--audit", &whole, "--audit", &second]].concat();
-    assert!(fleet.cli.expect(1, &both).await.stderr.contains("add --audit-signer"));
-    let report =
-        json(&fleet, &[&both[..], &["--audit-signer", verified["signed_by"].as_str().unwrap()]].concat()).await;
-    assert_eq!(list_withdrawn(&report), ["operator token", "role", "consumer token"], "{report}");
-    assert!(report["to_check"].to_string().contains("the exports diverge"), "{report}");
+    let plan = restore_node(&mut fleet, "control-1", &[&text(&directory), "--at", &at]).await.json();
+    assert_contains(&plan["withdrawn"].to_string(), &["token nightly", "role admin of ann", &rolled]);
+    assert_eq!(plan["withdrawn"].as_array().unwrap().len(), 3, "{plan}");
+    assert!(!fleet.cli.ok(&["token", "list"]).await.stdout.contains("nightly"));
 }

@@ -400,9 +400,8 @@ async fn wiped_control_node_rejoins_a_restored_cluster() {
 
     fixture.run(0, "backup save ~/backup").await;
     fixture.servers.clear();
-    fs::remove_dir_all(fixture.at("one/control")).unwrap();
-    fixture.run(0, "backup restore ~/backup --config ~/one/control.toml --recovery-key-file ~/one/recovery.key").await;
-    fixture.start("one");
+    fixture.restore_on_hold("~/backup").await;
+    fixture.take_over("--keep one-edge --confirm-access").await;
 
     fixture.run(0, "node token create control --out ~/token").await;
     assert!(fixture.set_up(2, "two", "join ~/token").await.contains("before a restore"));

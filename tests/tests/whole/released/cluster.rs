@@ -161,13 +161,20 @@ impl Cluster {
         self.cli.ok(&["backup", "save", &self.path_string(name)]).await;
     }
 
-    /// Replaces the control node's data with the content of a backup. The node must be down.
-    pub(super) async fn restore_backup(&self, name: &str) {
+    /// Replaces the control node's data with a backup, and discards the edge's later values. The node must be down.
+    pub(super) async fn restore_backup(&self, name: &str) -> Server {
         fs::remove_dir_all(self.path("control")).unwrap();
         let backup = self.path_string(name);
         let config = self.path_string("control.toml");
         let key = self.path_string("recovery.key");
         self.cli.ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &key]).await;
+
+        let environment = self.clock.environment();
+        let mut server =
+            launch(self.dir.path(), "control", "control", &[], &environment, self.addresses.control_health);
+        take_over(&self.cli, &["--config", &config, "--recovery-key-file", &key, "--history", "backup"]).await;
+        until_ready(&mut server).await;
+        server
     }
 
     pub(super) fn socket(&self) -> PathBuf {
@@ -216,6 +223,15 @@ pub(super) async fn until_ready(server: &mut Server) {
             (Ok((200, _)), None) => Ok(()),
             (other, None) => Err(format!("{other:?}")),
         }
+    })
+    .await;
+}
+
+/// Takes over with operator access confirmed, as soon as the edge has reported.
+pub(super) async fn take_over(cli: &Cli, options: &[&str]) {
+    until("the take-over", async || {
+        let run = cli.try_run(&[&["cluster", "take-over", "--confirm-access", "--yes"], options].concat()).await;
+        if run.code == 0 { Ok(()) } else { Err(format!("{run:?}")) }
     })
     .await;
 }

@@ -10,7 +10,7 @@ use tests::process::{Cli, Ports, Server, WallClock, until};
 
 use super::{
     Release,
-    cluster::{launch, read_level, return_to_release, until_ready},
+    cluster::{launch, read_level, return_to_release, take_over, until_ready},
     is_oldest, last_release, releases,
     responses::parse_responses,
 };
@@ -170,12 +170,22 @@ async fn open_write_and_restore(release: &Release) {
     let [backups, config, key] =
         ["backups", "control-1.toml", "recovery.key"].map(|name| cluster.path(name).display().to_string());
     cluster.cli.ok(&["backup", "restore", &backups, "--config", &config, "--recovery-key-file", &key]).await;
-    let _restored = cluster.start("control", &VOTERS[..1]).await;
+    let health = cluster.nodes[VOTERS[0]].health;
+    let mut restored = launch(cluster.dir.path(), VOTERS[0], "control", &[], &cluster.clock.environment(), health);
 
-    assert_eq!(read_level(&cluster.cli).await, FEATURE_LEVEL_MIN);
-    until("the edge to serve the backup's value", async || match cluster.read_value().await {
-        value if value == "three" => Ok(()),
-        value => Err(value),
+    // The release wrote no log, and its feature level cannot suspend what may have been revoked since.
+    until("the plan with the edge's value", async || {
+        let run = cluster.cli.try_run(&["cluster", "take-over", "--config", &config, "--dry-run"]).await;
+        let is_expected = run.stdout.contains("changed secret web/DB") && run.stderr.contains("--confirm-access");
+        if is_expected && run.code != 0 { Ok(()) } else { Err(format!("{run:?}")) }
     })
     .await;
+    take_over(&cluster.cli, &["--config", &config, "--recovery-key-file", &key]).await;
+    until_ready(&mut restored).await;
+    assert_eq!(read_level(&cluster.cli).await, FEATURE_LEVEL_MIN);
+
+    let written = cluster.cli.pipe(b"five", &["secret", "set", "web/DB", "--wait"]).await;
+    assert_eq!(written.code, 0, "{written:?}");
+    assert_eq!(cluster.read_value().await, "five");
+    assert_eq!(cluster.cli.ok(&["get", "worker/shop", "DB", "--previous", "--raw"]).await.stdout, "four");
 }

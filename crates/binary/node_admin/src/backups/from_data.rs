@@ -18,8 +18,16 @@ pub(super) fn save(global: &Global, dir: &Path, arguments: &BackupSave) -> Resul
 
     let first_signers = state.first_signer_set().map_err(failed)?.ok_or(BackupError::Empty).map_err(failed)?;
     let sign = |statement| Some(stopped.key.sign(statement, node, stopped.signers.version));
-    let draft = Draft::prepare(state.clone(), Identity { node, now: RealClock::new().wall() }, &OsEntropy, &sign)
-        .map_err(failed)?;
+    let scripts = storage::scripts::ScriptFiles::new(std::sync::Arc::new(runtime::RealDisk), dir.join("scripts"));
+    let read_script = |hash| scripts.get(hash).ok().flatten().map(Into::into);
+    let draft = Draft::prepare_with_scripts(
+        state.clone(),
+        &read_script,
+        Identity { node, now: RealClock::new().wall() },
+        &OsEntropy,
+        &sign,
+    )
+    .map_err(failed)?;
     let records = draft.header().records;
 
     // The callback must return a `BackupError`, so the real error is kept in `write_error`.

@@ -10,12 +10,12 @@ use wire::v1;
 pub fn rewrap_keys(recovery: &RecoveryKey, mut locked: v1::LockedBackupKeys) -> Result<Vec<v1::WrappedBackupKey>> {
     const WRONG_KEY: &str = "this recovery key does not open the backup";
     let cluster = locked.cluster_id.parse()?;
-    let backup = types::from_hex(&locked.backup_id).context("the node sent an invalid backup id")?;
     let node = NodeId::new(locked.node_id);
     let public = NodePublicKey::decode(&locked.node_key)?;
 
     for v1::WrappedBackupKey { domain, epoch, envelope } in &mut locked.keys {
         *envelope = if domain.is_empty() {
+            let backup = types::from_hex(&locked.backup_id).context("the node sent an invalid backup id")?;
             let key = seal::open_backup_key(cluster, backup, Recipient::Recovery, recovery.opening(), envelope);
             seal::seal_backup_key(&OsEntropy, cluster, backup, node, &public, &key.context(WRONG_KEY)?)?.into()
         } else {

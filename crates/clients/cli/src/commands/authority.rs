@@ -74,7 +74,7 @@ pub(super) async fn run(session: &Session, command: CaCommand) -> Result<(), Fai
                 "unused join tokens no longer work: create new ones. `cinnabar cluster ca show` lists the nodes \
                  that still need a new certificate, and how long the old CA stays trusted",
             );
-            backups::advise_backup(session, &client, "edges will not follow a cluster restored from an older one")
+            backups::advise_backup(session, &client, "clients will not trust a cluster restored from an older one")
                 .await;
 
             print_authorities(session, reply)

@@ -95,9 +95,6 @@ impl BackupsReport {
             None if self.scheduled => format!("NONE recorded on this node: {advice}"),
             None => format!("NONE: set `backups.every`, or {advice}"),
             Some(saved) if self.overdue => format!("{saved}, TOO OLD: {advice}"),
-            Some(saved) if self.outdated && self.scheduled => {
-                format!("{saved}, OUTDATED: a new one is being saved")
-            }
             Some(saved) if self.outdated => format!("{saved}, OUTDATED: {advice}"),
             Some(saved) => saved.clone(),
         }
@@ -111,4 +108,17 @@ pub(super) async fn advise_backup(session: &Session, client: &client::Client, re
     if backups.is_none_or(|backups| backups.every_ms == 0) {
         session.out.say(&format!("save a new backup now, because {reason}: `cinnabar backup save FILE`"));
     }
+}
+
+/// Says how long backups still hold what was just destroyed.
+pub(super) async fn explain_retention(session: &Session, client: &client::Client) {
+    let backups = client.status(v1::ShowStatusRequest {}).await.ok().and_then(|status| status.archives);
+    let kept = backups.map(|backups| std::time::Duration::from_millis(backups.kept_ms)).filter(|kept| !kept.is_zero());
+    session.out.say(&match kept {
+        Some(kept) => format!(
+            "scheduled backups keep the value for up to {}, and other copies until you delete them",
+            types::roughly(kept)
+        ),
+        None => "earlier backups keep the value until you delete them".to_owned(),
+    });
 }

@@ -106,7 +106,9 @@ pub(super) async fn run(session: &Session, command: ClusterCommand) -> Result<()
         ClusterCommand::ResetTime => return reset_time(session).await,
         ClusterCommand::Ca(command) => return authority::run(session, command).await,
         ClusterCommand::Level(arguments) => return levels::run(session, arguments).await,
-        ClusterCommand::Init(_) => return Err(Failure::failed("this is not an operator command")),
+        ClusterCommand::Init(_) | ClusterCommand::TakeOver(_) => {
+            return Err(Failure::failed("this is not an operator command"));
+        }
     }
 
     // The response to any further call saves the new members. Ignore a failure, because the change has succeeded.

@@ -460,7 +460,10 @@ async fn warn_of_neighbours(session: &Session, client: &client::Client, revoked:
     };
 
     for node in nodes {
-        if node.revoked_ms == 0 && node.name != revoked.node && name_host(&node.name) == name_host(&revoked.node) {
+        if node.revoked_ms == 0
+            && node.name != revoked.node
+            && types::host_of_node(&node.name) == types::host_of_node(&revoked.node)
+        {
             session.out.warn(&format!(
                 "{} seems to run on the same machine, and is still trusted. If the machine is lost or compromised, \
                  revoke that node too",
@@ -468,10 +471,6 @@ async fn warn_of_neighbours(session: &Session, client: &client::Client, revoked:
             ));
         }
     }
-}
-
-fn name_host(node: &str) -> &str {
-    ["-control", "-edge", "-relay"].iter().find_map(|role| node.strip_suffix(role)).unwrap_or(node)
 }
 
 /// The id of the node that ran `cluster init`.

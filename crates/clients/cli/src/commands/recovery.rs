@@ -32,6 +32,11 @@ pub async fn recover(
         return print_reply(session, &preview);
     }
 
+    if arguments.all {
+        let count = preview.secrets.iter().filter(|secret| secret.action() != RecoveryAction::Skip).count();
+        session.confirm(&format!("changing {count} secrets in all accounts"), arguments.yes)?;
+    }
+
     let doubtful = preview.secrets.iter().filter(|secret| secret.action() == RecoveryAction::Unconfirmed);
     let doubts: Vec<_> = doubtful.map(|secret| format!("{} ({})", secret.name, secret.reason)).collect();
     if !doubts.is_empty() {
@@ -48,15 +53,18 @@ fn build_request(session: &Session, arguments: &BackupRecover) -> Result<v1::Rec
     if arguments.at.is_none() && arguments.file.is_none() {
         return Err(Failure::usage("choose a backup with --at TIME, or name its file"));
     }
-    let (store, secret) = if arguments.target.contains('/') {
-        let v1::SecretRef { account, store, secret } = session.secret(&arguments.target)?;
-        (v1::StoreRef { account, store }, secret)
-    } else {
-        (session.store(&arguments.target)?, String::new())
+    let (store, secret) = match &arguments.target {
+        Some(target) if target.contains('/') => {
+            let v1::SecretRef { account, store, secret } = session.secret(target)?;
+            (Some(v1::StoreRef { account, store }), secret)
+        }
+        Some(target) => (Some(session.store(target)?), String::new()),
+        None => (None, String::new()),
     };
 
     Ok(v1::RecoverSecretsRequest {
-        store: Some(store),
+        store,
+        all_stores: arguments.all,
         secret,
         at_ms: arguments.at.as_deref().map_or(Ok(0), |text| parse_past_time("--at", text))?,
         file: arguments.file.clone().unwrap_or_default(),

@@ -329,6 +329,7 @@ async fn destroy_secret(
     let reply = client.destroy_secret(v1::DestroySecretRequest { secret: Some(secret), ..request }).await?;
 
     session.out.say(&format!("destroyed {description}"));
+    super::backups::explain_retention(session, client).await;
     session.wait_for_store_if(wait, client, store, reply.receipt).await
 }
 

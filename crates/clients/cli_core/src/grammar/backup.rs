@@ -6,10 +6,10 @@ use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Back up the cluster to a single encrypted file.
+    /// Back up the cluster to a single encrypted file, or keep a directory of backups current.
     ///
-    /// A dropped connection or a full disk leaves no partial file. After permanent quorum loss, use --from-data to back
-    /// up a stopped control node.
+    /// A dropped connection or a full disk leaves no partial file. With a directory, the command keeps running, and
+    /// copies each change within seconds. It needs only the `backup` role.
     Save(BackupSave),
     /// Verify a backup offline.
     ///
@@ -18,13 +18,10 @@ pub enum BackupCommand {
     Verify(BackupVerify),
     /// Restore a lost control plane from a backup (disaster recovery).
     ///
-    /// Runs offline and creates the data directory for one new control node. Stop all remaining old control nodes
-    /// first.
-    ///
-    /// From a directory, it takes the nodes, revocations and audit log from the newest data. A single backup knows no
-    /// later revocations. List what the restored cluster would trust with --dry-run.
+    /// Runs offline and creates the data directory for one new control node. That node starts on hold, which affects
+    /// nothing else and is also a rehearsal. Then run `cinnabar cluster take-over`.
     Restore(BackupRestore),
-    /// Bring back a store or a secret from a backup, while the cluster runs.
+    /// Bring back the earlier values of a secret, a store or all stores, while the cluster runs.
     ///
     /// The values in the backup become new versions. Newer secrets stay, and no access is restored. Values that were
     /// destroyed on purpose or belong to a rotator are skipped. Needs the cluster's Super Administrator.
@@ -34,12 +31,15 @@ pub enum BackupCommand {
 #[derive(Debug, Args)]
 pub struct BackupRecover {
     /// The store or secret, by its name in the backup
-    #[arg(value_name = "STORE[/NAME]")]
-    pub target: String,
+    #[arg(value_name = "STORE[/NAME]", required_unless_present = "all")]
+    pub target: Option<String>,
+    /// Recover the stores of all accounts
+    #[arg(long, conflicts_with = "target", requires = "at")]
+    pub all: bool,
     /// A backup, by its path within the control node's backup directory
     #[arg(conflicts_with = "at")]
     pub file: Option<String>,
-    /// Use the last scheduled backup up to this time or age, such as 2027-01-15T09:00Z or 2h
+    /// Use the values of this time or age, such as 2027-01-15T09:00Z or 2h
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
     /// Unwrap the backup's keys with the recovery key in this file, if the node cannot. The key is not sent
@@ -55,8 +55,11 @@ pub struct BackupRecover {
 
 #[derive(Debug, Args)]
 pub struct BackupSave {
-    /// The file to write, such as backup.cbsnap; `-` is stdout
+    /// The file to write, such as backup.cbsnap; `-` is stdout. A directory must exist, or end with a slash
     pub file: PathBuf,
+    /// Exit once the directory is up to date
+    #[arg(long, conflicts_with = "from_data")]
+    pub once: bool,
     /// Overwrite an existing file, or write to a device
     #[arg(long)]
     pub force: bool,
@@ -108,14 +111,11 @@ pub struct BackupRestore {
     /// A backup directory, or a single backup; `-` is stdin
     #[arg(required_unless_present = "from_data")]
     pub file: Option<PathBuf>,
-    /// Take the secrets from the last backup up to this time or age, such as 2027-01-15T09:00Z or 1d
+    /// After an attack, go back to this time or age, such as 2027-01-15T09:00Z or 1d. Later revocations still apply.
+    /// To undo a mistake, use `cinnabar backup recover`
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
-    /// If the directory's files contradict each other, use this backup as the newest
-    #[arg(long, value_name = "FILE")]
-    pub history: Option<PathBuf>,
-    /// Restore a stopped control node's data directory instead, which is not modified. If the node has lost history,
-    /// repeat the revocations that its edges have proved
+    /// Restore a stopped control node's data directory instead, which is not modified
     #[arg(long, value_name = "DIR", conflicts_with_all = ["file", "signers", "trust_archive"])]
     pub from_data: Option<PathBuf>,
     /// The new control node's configuration file. Its data directory must be empty or not exist
@@ -124,36 +124,19 @@ pub struct BackupRestore {
     /// Read the recovery key from this file; `-` is stdin. Defaults to a hidden prompt
     #[arg(long, value_name = "FILE")]
     pub recovery_key_file: Option<PathBuf>,
-    /// Create an independent copy of the cluster, with a new CA and none of the old nodes. By default, the existing
-    /// edges follow the restored cluster
+    /// Create an independent copy of the cluster, with a new CA and none of the old nodes. It needs no take-over
     #[arg(long)]
     pub new_cluster: bool,
-    /// Permanently stop the former control nodes whenever the restored one reaches them. Never use this in a rehearsal
-    #[arg(long, conflicts_with = "new_cluster")]
-    pub stop_former_nodes: bool,
-    /// Take over the edges from an earlier restore. Pass a current backup of the control plane that they now follow
-    #[arg(long, value_name = "BACKUP", conflicts_with = "new_cluster")]
-    pub supersede: Option<PathBuf>,
     /// Authenticate the backup with this hash of the cluster's first signer set instead of the recovery key's signature
     #[arg(long, value_name = "HASH")]
     pub signers: Option<String>,
     /// Restore the backup even if the recovery key cannot prove which cluster it came from
     #[arg(long, conflicts_with = "signers")]
     pub trust_archive: bool,
-    /// Verify this audit log export and replay the revocations made after the backup. May be repeated
-    #[arg(long, value_name = "FILE")]
-    pub audit: Vec<PathBuf>,
-    /// Also trust exports signed by a control node key that is not in the backup, as printed by `audit verify`. May be
-    /// repeated
-    #[arg(long, value_name = "NODE:KEY", requires = "audit")]
-    pub audit_signer: Vec<String>,
-    /// Revoke this edge, by name or id, so that it receives no new keys. May be repeated
-    #[arg(long, value_name = "NODE", value_delimiter = ',')]
-    pub revoke: Vec<String>,
-    /// Revoke a consumer or operator token by id, or all operator tokens with this name. May be repeated
-    #[arg(long, value_name = "TOKEN")]
-    pub revoke_token: Vec<String>,
-    /// List everything that the restored cluster would trust, without writing anything
-    #[arg(long)]
-    pub dry_run: bool,
+}
+
+impl BackupSave {
+    pub fn is_to_directory(&self) -> bool {
+        self.file.is_dir() || self.file.as_os_str().as_encoded_bytes().ends_with(b"/")
+    }
 }

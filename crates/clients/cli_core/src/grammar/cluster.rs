@@ -20,6 +20,11 @@ pub enum ClusterCommand {
     ///
     /// If there is no leader, shows how long there has been none and reports the contacted node's local view.
     Status,
+    /// End the hold of a restored control node, so that the edges follow it.
+    ///
+    /// First shows what the edges add, what is lost, and which machines get keys. It stops if the former cluster still
+    /// runs. Afterwards the former control nodes can never start again. Needs the recovery key, which is not sent.
+    TakeOver(TakeOver),
     /// Add a control node as a learner (a non-voting member).
     ///
     /// The node must have joined already. It then starts replicating the log. For an existing member, this updates its
@@ -117,4 +122,35 @@ pub struct ClusterInit {
     /// Write the recovery key to this new file (mode 0600); `-` is stdout. Otherwise it is shown once, on a terminal
     #[arg(long, value_name = "FILE")]
     pub recovery_key_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub struct TakeOver {
+    /// Reach the node with this configuration file and the token in its data directory, instead of the context
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// Read the recovery key from this file; `-` is stdin. Defaults to a hidden prompt
+    #[arg(long, value_name = "FILE")]
+    pub recovery_key_file: Option<PathBuf>,
+    /// Give new keys to this edge, although it is on the machine of a former control node. May be repeated
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    pub keep: Vec<String>,
+    /// Revoke this edge or relay, and ignore its replica. May be repeated
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    pub revoke: Vec<String>,
+    /// If histories conflict, use this node's replica, or with `backup` the restored state
+    #[arg(long, value_name = "NODE")]
+    pub history: Option<String>,
+    /// Take over although no edge has reported, which loses the changes after the backup's log
+    #[arg(long)]
+    pub without_edges: bool,
+    /// Confirm that the restored operator tokens, roles, rules and read grants are right. This also works afterwards
+    #[arg(long)]
+    pub confirm_access: bool,
+    /// Show the plan, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Take over without asking
+    #[arg(long)]
+    pub yes: bool,
 }

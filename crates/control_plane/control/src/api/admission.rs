@@ -44,6 +44,7 @@ const SIGN_IN: [&str; 3] =
 /// The internal services that edges call. A relay with `nodes_only` exposes nothing else.
 const NODE_SERVICES: [&str; 8] = ["Enrol", "Feed", "History", "Reads", "Runners", "Scripts", "Succession", "Usage"];
 
+const ENROL: &str = "/cinnabar.internal.v1.Enrol/";
 const RESET_TIME: &str = "/cinnabar.v1.Cluster/ResetTime";
 
 /// The senders that the admission layer lets through to a service.
@@ -124,7 +125,7 @@ fn is_node_call(path: &str) -> bool {
 /// Returns the parsed call if this node already knows the caller. This is the fast path, which nearly all calls take.
 /// It hashes and looks up the token only once.
 fn read_call_of_known_caller(core: &Core, access: Access, head: &Parts) -> Option<Call> {
-    if !matches!(access, Access::Callers) || !core.is_open() {
+    if !matches!(access, Access::Callers) || !core.is_open() || core.hold.is_some() {
         return None;
     }
 
@@ -200,12 +201,16 @@ fn check_access(core: &Core, access: Access, head: &mut Parts) -> Result<(), Api
             head.extensions.insert(node);
         }
         Access::AllOnceUp => check_open(core)?,
+        Access::All if core.hold.is_some() && head.uri.path().starts_with(ENROL) => check_open(core)?,
         Access::All | Access::Rest => {}
     }
     Ok(())
 }
 
 pub(crate) fn check_open(core: &Core) -> Result<(), ApiError> {
+    if core.hold.is_some() {
+        return Err(crate::cluster::hold::reject_call());
+    }
     if core.is_open() {
         return Ok(());
     }
@@ -219,7 +224,10 @@ pub(crate) fn check_open(core: &Core) -> Result<(), ApiError> {
 /// Rejects a caller that is unknown to this node's local state. Each operation identifies its caller again, on the
 /// state that it works with.
 pub(crate) fn check_caller(core: &Core, call: &Call, extensions: &Extensions) -> Result<(), ApiError> {
-    check_open(core)?;
+    let is_restorer = |held: &Arc<crate::cluster::hold::Held>| matches!(call.credential, Credential::Token(hash) if hash == held.hold.token());
+    if !core.is_open() || !core.hold.as_ref().is_some_and(is_restorer) {
+        check_open(core)?;
+    }
     if let Some(OverLimit(error)) = extensions.get() {
         return Err(error.clone());
     }

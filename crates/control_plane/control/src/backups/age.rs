@@ -42,6 +42,8 @@ pub(crate) fn describe(core: &Core, state: &State) -> Result<v1::ArchiveStatus, 
         saved_ms: saved.map_or(0, UnixMillis::get),
         every_ms: backups.every.map_or(0, to_millis),
         overdue: saved.is_none_or(|saved| core.now().since(saved) > age_max),
-        outdated: index.zip(state.last_backup_invalidation()?).is_some_and(|(index, change)| index < change.index),
+        kept_ms: backups.every.map_or(0, |every| to_millis((every * backups.keep).max(super::log::AGE_MAX))),
+        outdated: backups.every.is_none()
+            && index.zip(state.last_backup_invalidation()?).is_some_and(|(index, change)| index < change.index),
     })
 }

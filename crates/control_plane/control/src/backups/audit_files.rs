@@ -21,8 +21,8 @@ const FILE_BYTES: usize = 1 << 20;
 /// The last file is not extended beyond this time span, so that retention can delete it.
 const FILE_SPAN_MS: u64 = 86_400_000;
 
-struct AuditName {
-    sequences: Range<u64>,
+pub(super) struct AuditName {
+    pub(super) sequences: Range<u64>,
     hash: String,
     path: PathBuf,
 }
@@ -32,17 +32,18 @@ fn shorten_hash(hash: Hash) -> String {
 }
 
 impl Directory {
+    pub(super) fn parse_audit_name(&self, name: &str) -> Option<AuditName> {
+        let (first, rest) =
+            name.strip_prefix(&format!("{}-", self.cluster))?.strip_suffix(".cbaudit")?.split_once('-')?;
+        let (last, hash) =
+            rest.split_once('-').filter(|(_, hash)| hash.bytes().all(|byte| byte.is_ascii_hexdigit()))?;
+        let sequences = first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?;
+        Some(AuditName { sequences, hash: hash.to_owned(), path: self.path.join("audit").join(name) })
+    }
+
     /// Lists this cluster's audit files by their first entry.
     fn list_audit_names(&self) -> Vec<AuditName> {
-        let dir = self.path.join("audit");
-        let prefix = format!("{}-", self.cluster);
-        let parse = |name: &String| {
-            let (first, rest) = name.strip_prefix(&prefix)?.strip_suffix(".cbaudit")?.split_once('-')?;
-            let (last, hash) = rest.split_once('-')?;
-            let sequences = first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?;
-            Some(AuditName { sequences, hash: hash.to_owned(), path: dir.join(name) })
-        };
-        list_names(&dir).iter().filter_map(parse).collect()
+        list_names(&self.path.join("audit")).iter().filter_map(|name| self.parse_audit_name(name)).collect()
     }
 
     pub(super) fn measure_audit_files(&self) -> Vec<SizedFile> {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! cinnabar-20261122T154500Z-1.42.cbsnap          a scheduled backup: its UTC time and position
-//! cinnabar-20261122T155012Z-1.45-extra.cbsnap    one that a change has made necessary
+//! cinnabar-20261122T155012Z-1.45-extra.cbsnap    one that the log needs to start from
 //! .cinnabar-CLUSTER-NODE.part                    a file that this node is writing
 //! ```
 //!
@@ -45,7 +45,7 @@ impl BackupName {
         format!("{PREFIX}{time}-{}{}{SUFFIX}", self.position, if self.is_extra { EXTRA } else { "" })
     }
 
-    fn parse(text: &str) -> Option<Self> {
+    pub(super) fn parse(text: &str) -> Option<Self> {
         let (time, position) = text.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.split_once('-')?;
         let (position, is_extra) = position.strip_suffix(EXTRA).map_or((position, false), |position| (position, true));
         let name = Self { saved: runtime::parse_time(time).ok()?, position: position.parse().ok()?, is_extra };
@@ -72,7 +72,7 @@ impl BackupFile {
 pub(crate) struct Directory {
     pub(super) path: PathBuf,
     pub(super) cluster: ClusterId,
-    node: NodeId,
+    pub(super) node: NodeId,
     /// The headers that were read. `None` stands for another cluster's file.
     known: BTreeMap<BackupName, Option<BackupFile>>,
     warned: BTreeSet<BackupName>,
@@ -181,14 +181,6 @@ pub(super) fn remove_file(path: &Path) {
         }
         _ => {}
     }
-}
-
-/// Returns the newest scheduled backup in `dir`, if it is newer than the given `position` and `saved` time. Reads only
-/// the file names, which contain both.
-pub fn find_newer_backup(dir: &Path, position: Position, saved: UnixMillis) -> Option<PathBuf> {
-    let names = list_names(dir).into_iter().filter_map(|name| BackupName::parse(&name));
-    let newest = names.max_by_key(|name| (name.position, name.saved))?;
-    ((newest.position, newest.saved) > (position, saved)).then(|| dir.join(newest.format()))
 }
 
 #[cfg(test)]

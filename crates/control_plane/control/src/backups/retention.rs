@@ -3,9 +3,8 @@
 //! **Invariants**
 //! 1. A scheduled backup goes no later than when `keep` newer ones were saved.
 //! 2. Neither an outage nor a wrong clock deletes any of the [`RECENT`] newest ones.
-//! 3. Extra backups evict no scheduled one. Each stays until its history has a newer backup. If that is smaller,
-//!    data may have been deleted, so the largest recent one stays too.
-//! 4. The newest backup and the newest audit file are never deleted for space.
+//! 3. Extra backups evict no scheduled one. Each stays until its history has a newer backup.
+//! 4. The newest backup, log file and audit file are never deleted for space.
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
@@ -43,10 +42,6 @@ pub(super) fn select_expired(all: &[BackupFile], newest: &BackupFile, every: Dur
             scheduled.push(*file);
         }
     }
-    let is_recent = |file: &BackupFile| newest.name.saved.since(file.name.saved) < every * keep.min(RECENT as u32);
-    let larger = expired.iter().filter(|file| file.name.is_extra && file.bytes > newest.bytes && is_recent(file));
-    let largest = larger.max_by_key(|file| file.bytes).copied();
-    expired.retain(|file| Some(*file) != largest);
     expired.extend(scheduled.drain(scheduled.len().min(keep as usize)..));
 
     if let Some([last_recent, older @ ..]) = scheduled.get(RECENT - 1..) {
@@ -70,7 +65,7 @@ pub(super) struct SizedFile {
 }
 
 /// Selects files of about `bytes` in total. Each kind is sorted by age, and the one that takes more room gives way.
-pub(super) fn select_for_space(mut kinds: [&[SizedFile]; 2], mut bytes: u64) -> Vec<&SizedFile> {
+pub(super) fn select_for_space<const N: usize>(mut kinds: [&[SizedFile]; N], mut bytes: u64) -> Vec<&SizedFile> {
     let mut selected = Vec::new();
     while bytes > 0 {
         let spare = kinds.iter_mut().filter(|files| files.len() > 1);
@@ -124,17 +119,6 @@ mod tests {
                 assert!(age <= keep.into() && age >= hour.min(days_min * 24), "keep {keep}: {age} hours after {hour}");
             }
         }
-    }
-
-    #[test]
-    fn extra_backup_from_before_a_deletion_stays_for_a_day() {
-        let full = BackupFile { bytes: 2, ..backup(0, 1, true) };
-        let mut files = vec![full];
-        for hour in 0..=24 {
-            assert!(files.contains(&full));
-            save(&mut files, backup(hour * HOUR + 1000, 1, true), 168);
-        }
-        assert_eq!(files.len(), 1);
     }
 
     #[test]

@@ -1,9 +1,12 @@
 //! Scheduled backups. Each voter saves one from its own state when the newest in its directory is old enough. It saves
-//! an extra one after a join, and after a change that [outdates backups](State::last_backup_invalidation).
+//! an extra one if the [log](super::log) no longer leads from the newest backup to the present.
 //!
 //! What is due follows from the directory alone, so voters that share one do not repeat each other's work.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use backup::{BackupError, Origin};
 use parking_lot::Mutex;
@@ -12,7 +15,7 @@ use runtime::{
     jobs::{Job, JobResult, Outcome, step},
 };
 use state::{State, record::LastBackupRecord};
-use types::{Backoff, LogIndex, UnixMillis};
+use types::{Backoff, UnixMillis};
 
 use super::{
     audit_files::AuditCopy,
@@ -27,12 +30,12 @@ use crate::{core::Core, keys::run_blocking};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Some file systems take seconds to report freed space.
 const SPACE_INTERVAL: Duration = Duration::from_secs(10);
-/// How often new audit entries are copied between backups, unless one is a revocation.
+/// How often new audit entries are copied between backups. A restore gets the later ones from the log.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
 /// After a failure, the next attempt waits at most this long, or for the interval of the schedule if that is shorter.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
 /// The minimum pause before an extra backup, as a multiple of the time that the previous backup took. Without it, a
-/// series of revocations could keep the voters busy.
+/// series of gaps in the log could keep the voters busy.
 const COOLDOWN_FACTOR: u32 = 10;
 
 /// Starts the scheduled backups, if they are on.
@@ -47,13 +50,13 @@ pub(crate) fn start_jobs(core: &Arc<Core>, config: &ControlConfig) {
     let newest = Arc::<Mutex<_>>::default();
     let schedule = Arc::new(Mutex::new(Schedule {
         core: core.clone(),
-        directory: Directory::new(config.backups.folder.clone(), core.cluster, core.node),
+        directory: Directory::new(core.backups.dir.clone(), core.cluster, core.node),
         reserve: Reserve::new(core.clone(), config),
         every,
         keep: config.backups.keep,
         cooldown_until: Duration::ZERO,
         audit_due_at: Duration::ZERO,
-        audit_covers: LogIndex::default(),
+        needs_extra: false,
         newest: newest.clone(),
     }));
 
@@ -76,6 +79,7 @@ pub(crate) fn start_jobs(core: &Arc<Core>, config: &ControlConfig) {
     start("backup", POLL_INTERVAL, Schedule::save_if_due);
     start("backup_audit", POLL_INTERVAL, Schedule::copy_audit_if_due);
     start("backup_space", SPACE_INTERVAL, Schedule::free_reserve);
+    super::log::start_job(core, config);
 
     // The age must keep growing even if the directory disappears or hangs.
     let core = core.clone();
@@ -87,7 +91,7 @@ pub(crate) fn start_jobs(core: &Arc<Core>, config: &ControlConfig) {
     });
 }
 
-fn is_voter(core: &Core) -> bool {
+pub(super) fn is_voter(core: &Core) -> bool {
     core.consensus.is_intact() && core.consensus.membership().votes(core.node) && !core.is_removed()
 }
 
@@ -106,8 +110,7 @@ struct Schedule {
     keep: u32,
     cooldown_until: Duration,
     audit_due_at: Duration,
-    /// The audit files hold the log up to this index.
-    audit_covers: LogIndex,
+    needs_extra: bool,
     newest: Arc<Mutex<Option<UnixMillis>>>,
 }
 
@@ -127,6 +130,9 @@ impl Schedule {
         if let Some(file) = find_newest(&files, &local) {
             *self.newest.lock() = Some(file.name.saved);
             core.backups.remember(LastBackupRecord { index: file.applied, saved: file.name.saved });
+            if self.needs_extra | core.backups.is_log_unchecked.swap(false, Ordering::Relaxed) {
+                self.needs_extra = super::log::needs_backup(&self.directory.list_log_files(), file, &local);
+            }
         }
         if !is_voter(&core)
             || self.find_due(&files, &local) == Due::Nothing
@@ -164,10 +170,7 @@ impl Schedule {
             return Due::Scheduled;
         }
 
-        let last_node = state.highest_node().and_then(|node| state.node(node)).ok().flatten();
-        let joined = last_node.map(|node| node.created).filter(|joined| *joined < state.last_time());
-        let is_outdated = |file: &BackupFile| is_outdated_after(state, file.applied) || joined >= Some(file.time);
-        if clock.monotonic() >= self.cooldown_until && find_newest(files, state).is_some_and(is_outdated) {
+        if self.needs_extra && clock.monotonic() >= self.cooldown_until {
             return Due::Extra;
         }
         Due::Nothing
@@ -197,6 +200,7 @@ impl Schedule {
 
         self.cooldown_until = began + core.clock.monotonic().saturating_sub(began) * COOLDOWN_FACTOR;
         note_saved(core, state.applied_index());
+        core.backups.is_log_unchecked.store(true, Ordering::Relaxed);
         Ok(())
     }
 
@@ -222,7 +226,7 @@ impl Schedule {
 
     fn copy_audit_if_due(&mut self) -> JobResult {
         let state = self.core.consensus.local_state();
-        let is_due = self.core.clock.monotonic() >= self.audit_due_at || is_outdated_after(&state, self.audit_covers);
+        let is_due = self.core.clock.monotonic() >= self.audit_due_at;
         if is_due && is_voter(&self.core) {
             self.copy_audit(&state, false)?;
         }
@@ -238,7 +242,6 @@ impl Schedule {
             copy.fill_gaps()?;
         }
 
-        self.audit_covers = state.applied_index();
         self.audit_due_at = self.core.clock.monotonic() + AUDIT_INTERVAL;
         Ok(())
     }
@@ -252,9 +255,4 @@ fn is_in_past(file: &BackupFile, state: &State) -> bool {
 
 fn find_newest<'a>(files: &'a [BackupFile], state: &State) -> Option<&'a BackupFile> {
     files.iter().filter(|file| is_in_past(file, state)).max_by_key(|file| file.progress())
-}
-
-/// A read error is ignored, so that regular backups continue.
-fn is_outdated_after(state: &State, index: LogIndex) -> bool {
-    state.last_backup_invalidation().ok().flatten().is_some_and(|change| change.index > index)
 }

@@ -80,7 +80,8 @@ impl Reserve {
         let mut backups: Vec<_> = sized.filter(|file| file.path.exists()).collect();
         let audit = directory.measure_audit_files();
 
-        let total: u64 = backups.iter().chain(&audit).map(|file| file.bytes).sum();
+        let log: Vec<_> = directory.list_log_files().iter().map(|file| directory.measure_log_file(file)).collect();
+        let total: u64 = backups.iter().chain(&audit).chain(&log).map(|file| file.bytes).sum();
         let bytes = bytes.min(total.saturating_sub(spared));
         // The backup that stays must be intact.
         while bytes > 0
@@ -91,7 +92,8 @@ impl Reserve {
         }
 
         let mut removed = 0;
-        for file in select_for_space([&backups, &audit], bytes) {
+        for file in select_for_space([&backups, &audit, &log], bytes) {
+            self.core.backups.is_log_unchecked.store(true, std::sync::atomic::Ordering::Relaxed);
             tracing::warn!(path = %file.path.display(), "the disk is nearly full; deleting an old backup file early");
             *self.core.backups.shortened_at.lock() = Some(self.core.clock.monotonic());
             remove_file(&file.path);

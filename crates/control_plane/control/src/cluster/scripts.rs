@@ -53,6 +53,11 @@ impl Scripts {
         })
     }
 
+    /// Blocks.
+    pub(crate) fn list_stored(&self) -> Result<BTreeSet<Hash>, ApiError> {
+        Ok(self.files.list().map_err(unusable)?.into_iter().collect())
+    }
+
     pub(crate) async fn store(&self, content: Bytes) -> Result<Hash, ApiError> {
         self.files.run(move |files| files.put(&content)).await.map_err(unusable)
     }
@@ -135,7 +140,7 @@ impl Core {
             }
         }
 
-        let message = format!("no control node has the script {hash}: after a restore, deploy the Worker again");
+        let message = format!("no control node has the script {hash}: deploy the Worker again");
         Err(ApiError::new(ErrorKind::NotFound, message))
     }
 

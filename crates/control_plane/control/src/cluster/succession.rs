@@ -1,9 +1,8 @@
 //! Stops the control nodes that a restore has replaced. They may return at any time, as after a power outage.
 //!
-//! With `--stop-former-nodes`, the recovery key signs a [`ReplacementStatement`], and the restored node keeps sending
-//! it to the former addresses. A former node tells its peers, exits, and does not start again. Without that option,
-//! nothing is signed and no address is dialled, so a rehearsal cannot stop production. Edges that follow the restore
-//! add the addresses that the backup lacks.
+//! At the take-over, the recovery key signs a [`ReplacementStatement`], and the restored node keeps sending it to the
+//! former addresses. A former node tells its peers, exits, and does not start again. Edges that follow the restore add
+//! the addresses that it lacks.
 //!
 //! ```text
 //! DATA/former-nodes   on the restored node, until the operator deletes it: a JSON list of `FormerNode`
@@ -22,13 +21,13 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use restore::hold::{FORMER_NODES_FILE, FormerNode};
 use runtime::{
     config::{ControlConfig, HostPort},
     jobs::{Job, JobResult, Outcome, step},
     tls::{ClientTls, Expect, channel_over},
 };
 use seams::timeout;
-use serde::{Deserialize, Serialize};
 use state::{ReplacementStatement, Statement as _};
 use tokio_util::sync::CancellationToken;
 use wire::{
@@ -39,7 +38,6 @@ use wire::{
 use super::lost_history::read_if_exists;
 use crate::{ControlError, core::Core, error::ApiError, keys::run_blocking};
 
-const FORMER_NODES_FILE: &str = "former-nodes";
 const REPLACED_FILE: &str = "replaced";
 /// Shorter than the election that former voters need before they can accept a write.
 const OFFER_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,16 +45,8 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bounds the connections that a lying edge can cause.
 const FORMER_NODES_MAX: usize = 64;
 
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub struct FormerNode {
-    pub name: String,
-    pub address: String,
-    /// The recovery key's signature over the statement for this node's generation.
-    pub signature: Option<Vec<u8>>,
-}
-
 /// Saves the list in a restored node's data directory. Blocks.
-pub fn write_former_nodes(data: &Path, nodes: &[FormerNode]) -> io::Result<()> {
+fn write_former_nodes(data: &Path, nodes: &[FormerNode]) -> io::Result<()> {
     runtime::write_secret_file(&data.join(FORMER_NODES_FILE), &serde_json::to_vec(nodes)?).map_err(io::Error::other)
 }
 
@@ -163,12 +153,25 @@ async fn finish(core: Arc<Core>, replacement: Replacement) {
 
 pub(crate) fn start_job(core: &Arc<Core>, config: &ControlConfig) -> Result<(), ControlError> {
     if config.node.data_dir.join(FORMER_NODES_FILE).exists() {
-        // A former node would reject this node's certificate, and has one from a CA that is no longer trusted.
-        let tls = ClientTls::without_certificate(&config.tls.ca, Expect::unverified(core.cluster))?;
+        let tls = load_unverified_tls(core, config)?;
         let successor = Successor { core: core.clone(), tls };
         core.jobs.start(Job::new("stop_former_nodes", OFFER_INTERVAL), successor, |successor| step(successor.run()));
     }
     Ok(())
+}
+
+/// A former node would reject this node's certificate, and has one from a CA that is no longer trusted.
+pub(crate) fn load_unverified_tls(core: &Core, config: &ControlConfig) -> Result<ClientTls, ControlError> {
+    Ok(ClientTls::without_certificate(&config.tls.ca, Expect::unverified(core.cluster))?)
+}
+
+/// Returns `None` unless another node of this cluster listens at the address.
+pub(crate) async fn connect(core: &Core, tls: &ClientTls, address: &str) -> Option<tonic::transport::Channel> {
+    let to: HostPort = address.parse().ok()?;
+    let stream = timeout(&*core.clock, OFFER_TIMEOUT, tls.connect(&to)).await?.ok()?;
+    let certificate = runtime::tls::PeerCertificate::read(stream.get_ref().1.peer_certificates()?.first()?).ok()?;
+    let is_other = certificate.identity.cluster() == core.cluster && certificate.identity.node() != Some(core.node);
+    is_other.then(|| channel_over(stream, &to))
 }
 
 struct Successor {
@@ -201,9 +204,7 @@ impl Successor {
         };
 
         let clock = &*self.core.clock;
-        let to: HostPort = address.parse().ok()?;
-        let stream = timeout(clock, OFFER_TIMEOUT, self.tls.connect(&to)).await?.ok()?;
-        let mut client = SuccessionClient::new(channel_over(stream, &to));
+        let mut client = SuccessionClient::new(connect(&self.core, &self.tls, address).await?);
         if let Some(Ok(_)) =
             timeout(clock, OFFER_TIMEOUT, client.replace(Replacement { signature: signature.into() })).await
         {

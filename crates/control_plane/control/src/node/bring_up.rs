@@ -115,6 +115,13 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
     // Drop the root key as soon as the node is unlocked (guarantee P10, external root of trust).
     drop(root);
 
+    if core.hold.is_some() {
+        let _ = housekeeping::report_address_and_level(core).await;
+        core.open();
+        serving.ready();
+        return Ok(());
+    }
+
     register_configured_nodes(core, &register, &serving).await?;
     // If these fail, jobs retry them and log the error.
     let _ = housekeeping::report_address_and_level(core).await;

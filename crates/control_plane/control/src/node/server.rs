@@ -50,6 +50,7 @@ use crate::{
             enrolment::{Enrolment, open_root},
             set_up_renewal,
         },
+        hold::{self, Held},
         integrity,
         lost_history::{self, HistoryGuard},
         peers::{RaftService, Registry, Transport},
@@ -106,7 +107,7 @@ impl Control {
 
     /// The first phase of startup: loads the node's files, starts Raft and opens the port. [`bring_up`] is the second.
     async fn open(options: ControlOptions) -> Result<Self, ControlError> {
-        let ControlOptions { config, keys, clock, entropy, disk, metrics, observer, level_max } = options;
+        let ControlOptions { mut config, keys, clock, entropy, disk, metrics, observer, level_max } = options;
         let level_max = match level_max {
             Some(level) => level.min(FEATURE_LEVEL_MAX),
             None => runtime::feature_level_max(FEATURE_LEVEL_MAX)?,
@@ -123,9 +124,18 @@ impl Control {
         let serving = readiness.check("serving");
         let health = serve_health(config.listen.health, readiness.clone(), metrics, &tasks).await?;
 
+        let lock = lock_data_dir(&*disk, &config.node.data_dir)?;
+        level_file::require_supported(&config.node.data_dir)?;
+        let hold = Held::open(&config, clock.monotonic())?.map(Arc::new);
+        if hold.is_some() {
+            config.lookups = Default::default();
+        }
+
         let data = &config.node.data_dir;
-        let lock = lock_data_dir(&*disk, data)?;
-        level_file::require_supported(data)?;
+        let voucher = restore::hold::Voucher::read(data).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read this node's voucher, which only edges with an unknown CA need");
+            None
+        });
         let succession = Succession::open(data)?;
 
         // Load the node's keys and identity.
@@ -147,7 +157,7 @@ impl Control {
         let ring = Arc::new(KeyRing::with_cache(cluster, config.limits.deks_cached_max));
 
         // Set up the receivers of applied changes.
-        let history = Arc::new(HistoryGuard::open(data, cluster)?);
+        let history = Arc::new(HistoryGuard::open(data)?);
         let recent = Arc::new(RecentChanges::default());
         let publisher = build_publisher(&config, cluster, node, signing, &clock);
         for key in previous {
@@ -223,6 +233,8 @@ impl Control {
             enrolment,
             publisher,
             history,
+            hold,
+            voucher,
             succession,
             recent,
             leader_confirmed_ms: to_millis(clock.monotonic()).into(),
@@ -250,7 +262,7 @@ impl Control {
             field_queues: std::array::from_fn(|_| Semaphore::new(1)),
             uploads: Arc::new(Semaphore::new(crate::api::large::UPLOADS_MAX)),
             saves: Arc::new(Semaphore::new(SAVES_MAX)),
-            backups: Backups::new(&config.backups),
+            backups: Backups::new(&config),
             level_max,
             request_timeout: config.connections.request_timeout,
         });
@@ -284,6 +296,9 @@ impl Control {
         core.spawn("grpc", async move { log_listener_exit("gRPC", server.await) });
         core.spawn("watch the voter", watch_voter(core.clone(), serving.clone()));
 
+        if core.hold.is_some() {
+            readiness.check("hold").not_ready("this node was restored, and waits for `cinnabar cluster take-over`");
+        }
         let checks = register_checks(&readiness, serving, listener_health);
         let deadline = config.shutdown.deadline;
         let parts = Startup { config, root, signing_key: signing_public, register, checks };
@@ -367,13 +382,14 @@ impl Control {
             biased;
             reason = self.core.consensus.stopped() => reason.to_string(),
             reason = self.core.succession.wait_until_replaced() => reason.to_string(),
+            () = hold::wait_for_end(&self.core) => "the node has taken over, and must start again".to_owned(),
             Ok(reason) = failed.wait_for(Option::is_some) => reason.clone().unwrap_or_default(),
         }
     }
 
-    /// Whether the node has [stopped](Control::stopped) only in order to repair itself at its next start.
+    /// Whether the node has [stopped](Control::stopped) only in order to repair itself or to take over at its next start.
     pub fn needs_restart(&self) -> bool {
-        self.core.consensus.needs_restart()
+        self.core.consensus.needs_restart() || self.core.hold.as_ref().is_some_and(|held| held.has_ended())
     }
 
     /// Waits until the node serves.
@@ -395,6 +411,7 @@ impl Control {
         self.core.is_stopping.store(true, std::sync::atomic::Ordering::Relaxed);
         // Step down while this node still responds, because the next leader may need its vote.
         self.core.consensus.step_down().await;
+        crate::backups::log::flush(&self.core).await;
 
         let drained = self.core.tasks.drain(deadline).await;
         if let Err(undrained) = &drained {

@@ -1,4 +1,4 @@
-//! Creates a backup on request, and streams it to the caller while encrypting it.
+//! Creates a backup on request, and streams it to the caller while encrypting it. Also serves the backup directory.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,12 +10,13 @@ use tonic::Status;
 use types::LogIndex;
 use wire::{ErrorKind, v1, v1::save_backup_reply::Part};
 
-pub(crate) use super::secrets::recovery::RECOVER;
 use super::send_part;
+pub(crate) use super::{secrets::recovery::RECOVER, take_over::TAKE_OVER};
 use crate::{
-    backups::{draft_backup, note_saved},
+    backups::{copies, draft_backup, note_saved},
     core::Core,
     error::ApiError,
+    keys::run_blocking,
     operations::operation::{Need, Operation},
     request::{call::Call, caller::Caller, limits::acquire_permit},
 };
@@ -35,6 +36,7 @@ pub(crate) static SAVE: Operation<v1::SaveBackupRequest, Parts> =
 async fn save(core: Arc<Core>, call: Call, message: v1::SaveBackupRequest) -> Result<Parts, ApiError> {
     // A backup must contain everything that was acknowledged before the request, so it needs the newest state.
     let (caller, state) = core.require_everywhere(&call).await?;
+    crate::cluster::hold::check_write(&core, state::CommandKind::NoteBackup)?;
 
     // Log before the transfer starts, so that a partial download is recorded too.
     tracing::info!(
@@ -135,4 +137,55 @@ async fn confirm(
 
     note_saved(&core, LogIndex::new(message.index));
     Ok(v1::ConfirmBackupReply {})
+}
+
+/// The size of one part of a file.
+const READ_BYTES: u64 = 1 << 20;
+
+pub(crate) static COMPARE: Operation<v1::CompareBackupsRequest, v1::CompareBackupsReply> =
+    Operation::read("backups.compare", Need::Everywhere(Right::SaveBackups), &compare).polled();
+
+async fn compare(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::CompareBackupsRequest,
+) -> Result<v1::CompareBackupsReply, ApiError> {
+    // A node without a quorum may be far behind, so the caller should ask another.
+    core.require_everywhere(&call).await?;
+    if core.backups.every.is_none() {
+        let message = "this control node has no backup directory, because its `backups.every` is \"never\"";
+        return Err(ApiError::new(ErrorKind::Precondition, message));
+    }
+    if let Some(obstacle) = copies::find_obstacle(&core) {
+        return Err(ApiError::new(ErrorKind::Unavailable, obstacle));
+    }
+    crate::backups::log::flush(&core).await;
+    run_blocking(move || copies::compare(&core, message.files)).await
+}
+
+pub(crate) static READ_FILE: Operation<v1::ReadBackupFileRequest, v1::ReadBackupFileReply> =
+    Operation::read("backups.read_file", Need::Everywhere(Right::SaveBackups), &read_file).polled();
+
+async fn read_file(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ReadBackupFileRequest,
+) -> Result<v1::ReadBackupFileReply, ApiError> {
+    use std::io::{self, Read, Seek};
+
+    core.require_everywhere(&call).await?;
+    let node_id = core.node.get();
+    let read = run_blocking(move || {
+        let mut file = std::fs::File::open(copies::locate_file(&core, &message.name).ok_or(io::ErrorKind::NotFound)?)?;
+        file.seek(io::SeekFrom::Start(message.offset))?;
+        let mut data = Vec::new();
+        file.take(READ_BYTES).read_to_end(&mut data).map(|_| data)
+    });
+    match read.await? {
+        Ok(data) => Ok(v1::ReadBackupFileReply { data: data.into(), node_id }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(ApiError::new(ErrorKind::NotFound, "this control node's backup directory has no such file"))
+        }
+        Err(error) => Err(ApiError::new(ErrorKind::Unavailable, format!("cannot read the backup file: {error}"))),
+    }
 }

@@ -38,6 +38,10 @@ async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) ->
 
     let read = core.read(&call, |state, caller| {
         let store = store.as_ref().map(|store| resolve::store(state, caller, store)).transpose()?;
+        if state.is_lost(position) {
+            let message = format!("a restore has discarded the write at {position}: write it again");
+            return Err(ApiError::new(ErrorKind::Precondition, message).with_reason(reason::POSITION_LOST));
+        }
         Ok((state.position(), EdgeCounter::new(state, caller, store.map(|store| store.id))))
     });
     let (head, counter) = read.await?;

@@ -58,12 +58,14 @@ mod tests {
     }
 
     /// This test skips operations on sessions, logins and read tokens, because they write without needing a permission.
+    /// It also skips copying backups, which only reads, but is closed to mere readers.
     #[test]
     fn edit_permission_implies_a_write_operation() {
         let needs_right = |name: &str| {
             !name.starts_with("sessions.")
                 && !name.starts_with("logins.")
                 && !["consumers.create_read_token", "tokens.log_out"].contains(&name)
+                && !["backups.compare", "backups.read_file"].contains(&name)
         };
 
         for (retry, operation) in RETRIES.iter().filter(|(_, operation)| needs_right(operation.declaration().name)) {

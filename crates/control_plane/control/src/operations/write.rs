@@ -277,7 +277,7 @@ pub(super) fn apply_to_copy(
     planned: PlannedCommand,
 ) -> Result<(Command, Reply), ApiError> {
     let PlannedCommand { body, modifiers } = planned;
-    core.history.check_write(body.kind())?;
+    crate::cluster::hold::check_write(core, body.kind())?;
     level::check_command(core, copy, principal, &body, &modifiers)?;
 
     let modifiers = [call.modifiers.clone(), modifiers].concat();
@@ -308,7 +308,7 @@ impl Core {
     ) -> BoxFuture<'a, Result<Reply, ApiError>> {
         let PlannedCommand { body, modifiers } = planned.into();
         Box::pin(async move {
-            self.history.check_write(body.kind())?;
+            crate::cluster::hold::check_write(self, body.kind())?;
             let mut modifiers = [call.modifiers.clone(), modifiers].concat();
             modifiers.extend(call.read_expected_effects()?);
             let state = self.state_at_level_for(principal, &body, &modifiers).await?;

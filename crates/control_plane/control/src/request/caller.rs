@@ -79,6 +79,9 @@ impl Caller {
         let operator = find_token_at(state, hash, time)?;
         let Operator { token, rights, .. } = operator.ok_or_else(|| Self::reject_token(time.since(now)))?;
         call.lock_trace().token = Some(token.token_id);
+        if state.is_suspended(&token)? {
+            return Err(crate::error::from_rejection(state::Reason::AccessSuspended.into()));
+        }
         Self::confine_backup(&rights, call)?;
 
         Ok(Self {

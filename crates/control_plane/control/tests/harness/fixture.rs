@@ -132,6 +132,7 @@ impl Fixture {
 
     pub(crate) fn config(&self) -> ControlConfig {
         let mut config = ControlConfig::default();
+        config.backups.every = runtime::config::DurationOrNever::NEVER;
         config.node.id = Some(self.node);
         config.node.name = format!("control-{}", self.node).parse().unwrap();
         config.node.data_dir = self.data();

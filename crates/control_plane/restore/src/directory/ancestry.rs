@@ -5,7 +5,7 @@ use types::{NodeId, UnixMillis};
 
 use super::{AuditFiles, Saved};
 
-pub(super) fn is_revoked(saved: &Saved, node: NodeId) -> bool {
+fn is_revoked(saved: &Saved, node: NodeId) -> bool {
     saved.state.node_even_former(node).ok().flatten().is_some_and(|record| record.revoked.is_some())
 }
 
@@ -35,13 +35,7 @@ pub(super) fn find_conflict(one: &Saved, other: &Saved, files: &AuditFiles) -> O
     }
 }
 
-/// Whether `saved` comes from a restore that `newest` neither belongs to nor has replaced.
-pub(super) fn is_rehearsal(saved: &Saved, newest: &Saved) -> bool {
-    saved.state.generation() >= newest.state.generation()
-        && saved.state.first_signer_set() != newest.state.first_signer_set()
-}
-
-pub(super) fn find_restore_time(saved: &Saved) -> Option<UnixMillis> {
+fn find_restore_time(saved: &Saved) -> Option<UnixMillis> {
     let first = saved.state.first_signer_set().ok()??.keys.first()?.node;
     Some(saved.state.node_even_former(first).ok()??.created)
 }
@@ -53,7 +47,7 @@ fn contradicts(older: &Saved, newer: &Saved) -> bool {
         older.header.position == newer.header.position && older.header.chain_hash != newer.header.chain_hash;
     let goes_back_in_time =
         older.header.time > newer.header.time && older.state.time_reset() == newer.state.time_reset();
-    let revives_node = older.list_nodes().any(|node| {
+    let revives_node = older.state.each_node().flatten().any(|(node, _)| {
         is_revoked(older, node) && newer.state.node(node).ok().flatten().is_some_and(|record| record.revoked.is_none())
     });
 

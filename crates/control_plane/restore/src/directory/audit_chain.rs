@@ -1,10 +1,10 @@
 //! Joins a directory's audit files into one log.
 //!
 //! A backup holds the hash of its last audit entry, which proves all entries before that, whoever saved them. A later
-//! entry needs the signature of a node that may sign according to the newest backup.
+//! entry needs the signature of a control node. The directories of release 0.4.0 have such entries in place of a log.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap},
     fs::File,
     path::{Path, PathBuf},
 };
@@ -13,15 +13,13 @@ use anyhow::{Context, Result, ensure};
 use backup::BackupError;
 use seal::RecoveryKey;
 use state::{
-    AuditEntry, AuditOutcome, Signed, Statement as _,
-    properties::{Replay, Restore},
-    record::AuditHeadRecord,
+    AuditEntry, AuditOutcome, CommandKind, Signed, State, properties::Backup, record::AuditHeadRecord,
     statement::BackupStatement,
 };
-use types::{Hash, NodeId, Position, TokenId, UnixMillis};
+use types::Hash;
 
-use super::{Saved, Selection, describe_skipped, find_restore_time, has_extension, is_rehearsal, is_revoked};
-use crate::withdrawals::scopes::edits_scopes;
+use super::{describe_skipped, has_extension};
+use crate::hold::Terms;
 
 /// A file whose entries link to each other.
 struct AuditFile {
@@ -30,18 +28,6 @@ struct AuditFile {
     /// The entry before its first one.
     previous: AuditHeadRecord,
     hashes: Vec<Hash>,
-    last_time: UnixMillis,
-    revoked_nodes: Vec<(NodeId, Position)>,
-    revoked_tokens: Vec<TokenId>,
-    rolls: Vec<Roll>,
-}
-
-/// The replacement of a token. Both ids are equal if only its text was replaced.
-struct Roll {
-    entry: AuditHeadRecord,
-    time: UnixMillis,
-    old: TokenId,
-    new: Option<TokenId>,
 }
 
 impl AuditFile {
@@ -52,40 +38,14 @@ impl AuditFile {
         let first =
             entries.first().filter(|first| (1..1 << 63).contains(&first.sequence)).context("it has no entries")?;
 
-        let mut file = Self {
-            path: path.to_owned(),
-            signed: opened.signed,
-            previous: AuditHeadRecord { sequence: first.sequence - 1, hash: first.previous },
-            hashes: Vec::new(),
-            last_time: first.time,
-            revoked_nodes: Vec::new(),
-            revoked_tokens: Vec::new(),
-            rolls: Vec::new(),
-        };
+        let previous = AuditHeadRecord { sequence: first.sequence - 1, hash: first.previous };
+        let mut file = Self { path: path.to_owned(), signed: opened.signed, previous, hashes: Vec::new() };
         for (entry, stored) in entries.iter().zip(&opened.entries) {
             let last = file.last();
             ensure!((entry.sequence, entry.previous) == (last.sequence + 1, last.hash), "its hash chain is broken");
             file.hashes.push(AuditEntry::hash_of(stored));
-            file.last_time = entry.time;
-            file.note_revocation(entry);
         }
         Ok((file, entries))
-    }
-
-    fn note_revocation(&mut self, entry: &AuditEntry) {
-        let AuditOutcome::Done { position } = entry.outcome else { return };
-        match entry.action.properties().restore {
-            Restore::Replay(Replay::NodeRevocation) => self.revoked_nodes.extend(entry.target.node.zip(Some(position))),
-            Restore::Replay(Replay::TokenRevocation | Replay::ConsumerTokenRevocation) => {
-                self.revoked_tokens.extend(entry.target.token);
-            }
-            Restore::Replay(Replay::TokenRoll | Replay::ConsumerTokenRoll) => {
-                if let Some(old) = entry.detail.as_ref().and_then(|detail| detail.replaced) {
-                    self.rolls.push(Roll { entry: self.last(), time: entry.time, old, new: entry.target.token });
-                }
-            }
-            _ => {}
-        }
     }
 
     fn last(&self) -> AuditHeadRecord {
@@ -99,16 +59,6 @@ impl AuditFile {
             offset => self.hashes.get(offset as usize - 1).copied(),
         }
     }
-
-    /// Whether its signer is in the signer set of `saved` that has this version.
-    fn is_signed_in(&self, saved: &Saved, version: u32) -> bool {
-        let Signed { statement, signer, signature, .. } = &self.signed;
-        let Ok(Some(set)) = saved.state.signer_set_by_version(version) else { return false };
-        statement.cluster == saved.header.cluster
-            && set
-                .key_of(*signer)
-                .is_some_and(|key| feed::is_valid_signature(key, &statement.signing_bytes(), signature))
-    }
 }
 
 #[derive(Default)]
@@ -118,18 +68,11 @@ pub(super) struct AuditFiles {
     holders: HashMap<Hash, usize>,
 }
 
-/// The proven entries that lead up to `head` without a gap.
-pub(crate) struct AuditChain {
-    pub(crate) head: AuditHeadRecord,
-    /// The time of `head`, if it is beyond the newest backup.
-    pub(super) extended_until: Option<UnixMillis>,
-    /// Oldest first.
-    pieces: Vec<Piece>,
-}
+/// The proven entries that lead up to a backup without a gap, oldest first.
+pub(crate) struct AuditChain(Vec<Piece>);
 
 struct Piece {
     path: PathBuf,
-    first: u64,
     last: AuditHeadRecord,
 }
 
@@ -168,155 +111,56 @@ impl AuditFiles {
         self.walk_back(head).find_map(|(file, _)| file.find_hash(sequence))
     }
 
-    /// Whether a backup with these tokens is proven to contain the roll. It then limits the old token by itself.
-    fn contains_roll(&self, saved: &Saved, tokens: &BTreeSet<TokenId>, roll: &Roll) -> bool {
-        if roll.new.is_some_and(|new| new != roll.old && tokens.contains(&new)) {
-            return true;
-        }
-        let AuditHeadRecord { sequence, hash } = roll.entry;
-        if sequence > saved.audit.sequence {
-            return false;
-        }
-        if let Some(found) = self.find_hash(saved.audit, sequence) {
-            return found == hash;
-        }
-
-        // Audit files are missing. But a roll that keeps the id sets the token's creation time.
-        matches!(saved.state.operator_by_id(roll.old), Ok(Some(token)) if token.created >= roll.time)
-    }
-
-    /// Follows the log beyond the newest backup. Also describes a file that contradicts the result, if there is one.
-    pub(super) fn follow(&self, newest: &Saved) -> (AuditChain, Option<String>) {
-        let in_force = newest.state.signer_set().ok().flatten().map_or(0, |set| set.version);
-        let mut signed: Vec<_> = self.files.iter().collect();
-        signed.retain(|file| {
-            file.signed.statement.position.generation == newest.state.generation()
-                && file.is_signed_in(newest, file.signed.signer_set.min(in_force))
-        });
-
-        let revocations: BTreeMap<_, _> = signed.iter().flat_map(|file| file.revoked_nodes.clone()).collect();
-        let was_revoked = |node, at| revocations.get(&node).is_some_and(|revoked| *revoked <= at);
-        let may_extend = |file: &AuditFile| {
-            let Signed { signer, statement, .. } = file.signed;
-            file.is_signed_in(newest, in_force)
-                && !is_revoked(newest, signer)
-                && !was_revoked(signer, statement.position)
-        };
-
-        let mut head = newest.audit;
-        let mut extended_until = None;
-        loop {
-            let continues = |file: &&&AuditFile| {
-                file.last().sequence > head.sequence
-                    && file.find_hash(head.sequence) == Some(head.hash)
-                    && may_extend(file)
-            };
-            let Some(longest) = signed.iter().filter(continues).max_by_key(|file| file.last().sequence) else { break };
-            head = longest.last();
-            extended_until = Some(longest.last_time);
-        }
-
-        let mut conflict = None;
-        for file in signed {
-            if file.last().sequence > head.sequence && !may_extend(file) {
-                conflict = Some(format!("{} is signed by a revoked node or key", file.path.display()));
-            } else if self.denies(head, file.last()) || self.denies(file.last(), head) {
-                conflict = Some(format!("the history has forked: {} has other entries", file.path.display()));
-            }
-        }
-        if was_revoked(newest.header.saved_by, newest.header.position) {
-            conflict = Some(format!("{} is signed by a revoked node", newest.path.display()));
-        }
-
-        let pieces = self.walk_back(head).map(|(file, last)| Piece {
-            path: file.path.clone(),
-            first: file.previous.sequence + 1,
-            last,
-        });
-        let mut pieces: Vec<_> = pieces.collect();
+    pub(super) fn follow(&self, head: AuditHeadRecord) -> AuditChain {
+        let mut pieces: Vec<_> =
+            self.walk_back(head).map(|(file, last)| Piece { path: file.path.clone(), last }).collect();
         pieces.reverse();
-        (AuditChain { head, extended_until, pieces }, conflict)
+        AuditChain(pieces)
     }
 
-    /// Describes a file which shows that the cluster kept running after the restore that `newest` comes from.
-    pub(super) fn find_survivor(&self, history: &[&Saved], newest: &Saved) -> Option<String> {
-        let restored = find_restore_time(newest)?;
-        let file = self.files.iter().find(|file| {
-            file.signed.statement.position.generation < newest.state.generation()
-                && file.last_time > restored
-                && history.iter().any(|saved| file.is_signed_in(saved, file.signed.signer_set))
-        })?;
-        Some(format!(
-            "{} is from a restore, but {} shows that the former cluster kept running",
-            newest.path.display(),
-            file.path.display()
-        ))
-    }
+    /// Adds the revocations in signed entries that `state` lacks. Names the other changes that may withdraw access.
+    pub(super) fn add_later_revocations(&self, state: &State, recovery: &RecoveryKey, terms: &mut Terms) -> Result<()> {
+        let head = state.audit_head()?;
+        let mut others = BTreeSet::new();
 
-    /// Whether the log that ends at `head` is known to lack `entry`.
-    pub(super) fn is_outside(&self, head: AuditHeadRecord, entry: AuditHeadRecord) -> bool {
-        entry.sequence > head.sequence || self.denies(head, entry)
-    }
-
-    /// Adds the withdrawals in all signed files, including those beyond a gap or on another history.
-    pub(super) fn add_revoked(
-        &self,
-        all: &[Saved],
-        chosen: &Saved,
-        newest: &Saved,
-        recovery: &RecoveryKey,
-        selection: &mut Selection,
-    ) -> Result<()> {
-        let Selection { audit, revoked, to_check, .. } = selection;
-        let tokens = chosen.list_tokens();
-        for file in &self.files {
-            let Signed { signer, signer_set, statement, .. } = file.signed;
-            if statement.position.generation == newest.state.generation() && is_revoked(newest, signer) {
+        for file in self.files.iter().filter(|file| file.last().sequence > head.sequence) {
+            if file.signed.statement.position.generation != state.generation()
+                || !feed::has_trusted_signer(state, &[], &file.signed)
+            {
                 continue;
             }
-            let Some(witness) = all.iter().chain([newest]).find(|saved| file.is_signed_in(saved, signer_set)) else {
-                if statement.position > newest.header.position {
-                    to_check.push(format!(
-                        "{} names signers that no backup has: a newer backup may exist",
-                        file.path.display()
-                    ));
+            for entry in read_again(&file.path, file.last(), recovery)? {
+                if entry.sequence <= head.sequence || !matches!(entry.outcome, AuditOutcome::Done { .. }) {
+                    continue;
                 }
-                continue;
-            };
 
-            revoked.tokens.extend(&file.revoked_tokens);
-            let lost_rolls = file.rolls.iter().filter(|roll| !self.contains_roll(chosen, &tokens, roll));
-            revoked.tokens.extend(lost_rolls.map(|roll| roll.old));
-            if is_rehearsal(witness, newest) {
-                continue;
-            }
-            revoked.nodes.extend(file.revoked_nodes.iter().map(|(node, _)| node));
-            if !self.is_outside(audit.head, file.last()) {
-                continue;
-            }
-
-            for (entry, &hash) in read_again(&file.path, file.last(), recovery)?.into_iter().zip(&file.hashes) {
-                let sequence = entry.sequence;
-                if matches!(entry.outcome, AuditOutcome::Done { .. })
-                    && (matches!(entry.action.properties().restore, Restore::Replay(_)) || edits_scopes(&entry))
-                    && self.is_outside(audit.head, AuditHeadRecord { sequence, hash })
-                {
-                    revoked.entries.insert((sequence, hash), entry);
+                terms.is_incomplete = true;
+                match entry.action {
+                    CommandKind::RevokeOperatorToken | CommandKind::RevokeConsumerToken => {
+                        terms.revoked_tokens.extend(entry.target.token);
+                    }
+                    CommandKind::RevokeNode | CommandKind::RevokeLostNode => {
+                        terms.revoked_nodes.extend(entry.target.node)
+                    }
+                    action if action.properties().backup == Backup::Outdated || !entry.changes().is_empty() => {
+                        others.insert((entry.sequence, action, entry.time));
+                    }
+                    _ => {}
                 }
             }
         }
+
+        terms.notes.extend(others.into_iter().map(|(sequence, action, time)| {
+            format!("only the audit files have entry {sequence}, {action} at {}", runtime::date(time.get()))
+        }));
         Ok(())
     }
 }
 
 impl AuditChain {
-    pub(crate) fn first_sequence(&self) -> u64 {
-        self.pieces.first().map_or(self.head.sequence + 1, |piece| piece.first)
-    }
-
     /// Reads the entries again, a file at a time.
     pub(crate) fn read(&self, recovery: &RecoveryKey) -> impl Iterator<Item = Result<Vec<AuditEntry>>> {
-        self.pieces.iter().map(|piece| read_again(&piece.path, piece.last, recovery))
+        self.0.iter().map(|piece| read_again(&piece.path, piece.last, recovery))
     }
 }
 

@@ -464,6 +464,7 @@ impl FollowerCore {
         self.passed_floor = TimeFloor { time: self.surely_passed_time().max(signed), set_at: now };
 
         self.checkpoint = Some(checkpoint);
+        self.hand_off_checkpoint();
     }
 
     fn append_to_log(&mut self, entries: Vec<Bytes>) -> Result<(), FeedError> {

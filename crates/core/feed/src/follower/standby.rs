@@ -40,6 +40,8 @@ pub struct Handoff {
     served: Mutex<Vec<Weak<dyn Layer>>>,
     /// Set from a failed subscription until the next checkpoint.
     stranded: Mutex<Option<Stranded>>,
+    /// What [`Handoff::read_replica`] needs besides the newest state.
+    witness: Mutex<(Option<state::Signed<state::CheckpointStatement>>, table::Scratch)>,
 }
 
 /// A replica that no upstream continues.
@@ -59,11 +61,19 @@ impl Handoff {
             newest: Mutex::default(),
             served: Mutex::default(),
             stranded: Mutex::default(),
+            witness: Mutex::default(),
         })
     }
 
     pub(super) fn is_serving_corrupt_layer(&self) -> bool {
         self.served.lock().iter().filter_map(Weak::upgrade).any(|layer| layer.describe_failure().is_some())
+    }
+
+    /// The newest verified replica, with its last checkpoint.
+    pub fn read_replica(&self) -> Option<SignedReplica> {
+        let VerifiedState { state, signed, .. } = self.newest.lock().clone()?;
+        let (checkpoint, scratch) = self.witness.lock().clone();
+        Some(SignedReplica { state, signed: signed?, checkpoint, scratch })
     }
 
     pub fn read_stranded(&self) -> Option<Stranded> {
@@ -81,6 +91,7 @@ impl FollowerCore {
     /// Lets an in-memory standby take over from this follower if the disk fails or hangs. This may block.
     pub fn attach_handoff(&mut self, handoff: Arc<Handoff>) {
         self.repair_unstored(&handoff);
+        *handoff.witness.lock() = (self.checkpoint, self.make_scratch());
         self.handoff = Some(handoff);
         self.hand_off(&self.held);
     }
@@ -235,6 +246,12 @@ impl FollowerCore {
         let mut stranded = handoff.stranded.lock();
         let is_disputed = is_disputed || stranded.as_ref().is_some_and(|before| before.is_disputed);
         *stranded = Some(Stranded { replica, is_disputed });
+    }
+
+    pub(super) fn hand_off_checkpoint(&self) {
+        if let Some(handoff) = &self.handoff {
+            handoff.witness.lock().0 = self.checkpoint;
+        }
     }
 
     pub(super) fn clear_stranded(&self) {

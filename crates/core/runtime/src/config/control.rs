@@ -346,6 +346,10 @@ impl Default for ControlConfig {
 }
 
 impl ControlConfig {
+    pub fn backup_directory(&self) -> PathBuf {
+        self.backups.choose_directory(&self.node.data_dir)
+    }
+
     pub const SHARED_SECTIONS: [&str; 6] = ["backups", "dashboard", "voters", "certificates", "audit", "audiences"];
 
     /// The advertised address of this node's gRPC listener.

@@ -14,4 +14,5 @@ pub(super) mod read_grants;
 pub(super) mod rule_claims;
 pub(super) mod sessions;
 pub(super) mod sso_users;
+pub(super) mod suspension;
 pub(super) mod token_copies;

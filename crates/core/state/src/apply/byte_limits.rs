@@ -111,6 +111,30 @@ struct AccountSize {
 /// too large. An account gets room for twice what rotating its present secrets would ever take.
 pub(super) fn count_existing_data(view: &mut View<'_>) -> Result<(), Halt> {
     let state = view.state;
+    for (account, size) in measure_accounts(state)? {
+        view.put(key::AccountBytes { account }, &size.now);
+        let needed = add_room(size.now.max(size.with_full_history));
+        if needed > state.account_use(account)?.max {
+            view.update(key::StorageLimits { account: Some(account) }, |limits| limits.bytes = Some(needed))?;
+        }
+    }
+
+    let cluster = state.cluster_use()?;
+    if add_room(cluster.bytes) > cluster.max {
+        view.put(key::ClusterBytesMax, &add_room(cluster.bytes));
+    }
+    Ok(())
+}
+
+/// Counts each account's bytes again, and leaves its quota as it is.
+pub(super) fn recount(view: &mut View<'_>) -> Result<(), Halt> {
+    for (account, size) in measure_accounts(view.state)? {
+        view.put(key::AccountBytes { account }, &size.now);
+    }
+    Ok(())
+}
+
+fn measure_accounts(state: &State) -> Result<BTreeMap<AccountId, AccountSize>, Halt> {
     let mut accounts = BTreeMap::<AccountId, AccountSize>::new();
     for key::Secret { store, secret } in state.keys_of(&Prefix::keyspace(Keyspace::Secret)) {
         let Some(record) = state.secret_even_deleting(store, secret)? else { continue };
@@ -134,19 +158,7 @@ pub(super) fn count_existing_data(view: &mut View<'_>) -> Result<(), Halt> {
         }
     }
 
-    for (account, size) in accounts {
-        view.put(key::AccountBytes { account }, &size.now);
-        let needed = add_room(size.now.max(size.with_full_history));
-        if needed > state.account_use(account)?.max {
-            view.update(key::StorageLimits { account: Some(account) }, |limits| limits.bytes = Some(needed))?;
-        }
-    }
-
-    let cluster = state.cluster_use()?;
-    if add_room(cluster.bytes) > cluster.max {
-        view.put(key::ClusterBytesMax, &add_room(cluster.bytes));
-    }
-    Ok(())
+    Ok(accounts)
 }
 
 /// Doubles a size, and rounds it up to whole MiB.

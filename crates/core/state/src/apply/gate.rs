@@ -74,6 +74,7 @@ pub(crate) fn identify_principal(state: &State, principal: Principal, now: UnixM
             None => reject(Reason::CallerNotRegistered { node }),
         },
         Principal::Operator { token } => match state.operator_at(token, now)? {
+            Some(operator) if state.is_suspended(&operator.token)? => reject(Reason::AccessSuspended),
             Some(operator) if operator.token.expires.is_none_or(|expires| now < expires) => {
                 Ok(Identity::Operator(Box::new(operator)))
             }

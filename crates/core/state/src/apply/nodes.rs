@@ -367,7 +367,12 @@ pub(crate) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<Repl
     settings.feature_level = to;
     view.put(key::Settings, &settings);
 
-    // Migrate the state for the features that this level enables.
+    migrate(view, to)?;
+    Ok(ReplyBody::LevelRaised)
+}
+
+/// Migrates the state for the features that a level enables.
+pub(crate) fn migrate(view: &mut View<'_>, to: FeatureLevel) -> Verdict<()> {
     if to == Feature::AccountLimits.level() {
         limits::count_existing_tokens(view)?;
     }
@@ -386,5 +391,5 @@ pub(crate) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<Repl
     if to == Feature::Places.level() {
         super::places::place_existing_apps(view)?;
     }
-    Ok(ReplyBody::LevelRaised)
+    Ok(())
 }

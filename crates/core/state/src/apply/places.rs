@@ -42,7 +42,7 @@ pub(crate) fn read_place(view: &View<'_>, store: StoreId) -> Result<Place, Halt>
     Ok(view.read(key::StorePlace { store })?.unwrap_or_default())
 }
 
-fn put_place(view: &mut View<'_>, store: StoreId, place: &Place) {
+pub(crate) fn put_place(view: &mut View<'_>, store: StoreId, place: &Place) {
     if place.is_empty() { view.delete(key::StorePlace { store }) } else { view.put(key::StorePlace { store }, place) }
 }
 
@@ -188,7 +188,7 @@ fn read_rights(view: &View<'_>, actor: &Actor) -> Result<Option<Rights>, Halt> {
 }
 
 /// Apps of different kinds can own one store.
-fn list_owners(view: &View<'_>, store: StoreId) -> Verdict<Vec<(ConsumerRef, AppRecord)>> {
+pub(crate) fn list_owners(view: &View<'_>, store: StoreId) -> Verdict<Vec<(ConsumerRef, AppRecord)>> {
     let mut owners = Vec::new();
     for consumer in view.state.list_store_readers(store, usize::MAX) {
         let app = view.state.app(&consumer)?.filter(|app| app.store == store);

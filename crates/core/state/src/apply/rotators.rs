@@ -233,7 +233,7 @@ fn enable(
     Ok(())
 }
 
-fn new_user(view: &View<'_>, name: &str, state: UserState, versions: Vec<Version>) -> RotatedUser {
+pub(crate) fn new_user(view: &View<'_>, name: &str, state: UserState, versions: Vec<Version>) -> RotatedUser {
     RotatedUser {
         name: name.to_owned(),
         state,

@@ -133,6 +133,11 @@ impl<'a> View<'a> {
         self.write(key.clone(), Some(record.with_stored(|bytes| Content::unhashed(key, bytes))));
     }
 
+    /// Writes stored bytes, whatever their type. `None` deletes the record.
+    pub(crate) fn put_stored(&mut self, key: &Key, bytes: Option<&[u8]>) {
+        self.write(key.clone(), bytes.map(|bytes| Content::unhashed(key.clone(), bytes)));
+    }
+
     fn write(&mut self, key: Key, after: Option<Content>) {
         if key.keyspace() == Some(Keyspace::Secret) {
             self.written_secrets.take();

@@ -466,6 +466,8 @@ pub enum CommandBody {
     DeleteEnvironment { account: AccountId, name: EnvironmentName },
     /// Renames an app and its store. Readers and writers can still use the old name.
     RenameApp { consumer: ConsumerRef, name: StoreName },
+    /// Confirms the operator access that a restore has suspended.
+    ResumeAccess,
 }
 
 impl CommandBody {

@@ -1,6 +1,6 @@
 //! The columns of the table of commands.
 //!
-//! `apply` reads all but `name`, `found_by` and `restore`. **Never change those for a released command:** two builds
+//! `apply` reads all but `name` and `found_by`. **Never change those for a released command:** two builds
 //! would apply the same log differently.
 
 use types::FeatureLevel;
@@ -21,7 +21,6 @@ pub struct Properties {
     pub retry: Retry,
     pub issues: Issues,
     pub backup: Backup,
-    pub restore: Restore,
 }
 
 /// Where the caller needs the command's right.
@@ -73,61 +72,4 @@ pub enum Backup {
     Valid,
     /// Restoring one would bring back revoked access, deleted values or replaced keys.
     Outdated,
-}
-
-/// What a restore does about the command's audit entry, if that is newer than the backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Restore {
-    /// Losing the change widens no access, or every restore makes up for it. For example, a restore revokes all logins
-    /// and join tokens, and stops the rollouts that any entry has stopped.
-    Ignore,
-    Replay(Replay),
-    Report(Report),
-}
-
-/// A change that decides which access a restore withdraws again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Replay {
-    AppEdit,
-    AppUndeletion,
-    Binding,
-    ConsumerDeletion,
-    ConsumerTokenRevocation,
-    ConsumerTokenRoll,
-    Environment,
-    Rename,
-    IssuerDeletion,
-    MemberDeletion,
-    NewConsumerToken,
-    NodeKeys,
-    NodeRemoval,
-    NodeRevocation,
-    ReadGrantRevocation,
-    RoleGrant,
-    RoleRevocation,
-    Rule,
-    TokenRevocation,
-    TokenRoll,
-}
-
-/// A change that a restore cannot repeat, and lists for the operator.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Report {
-    Authority,
-    DefaultPlan,
-    Deletion,
-    Deployment,
-    Destruction,
-    Edit,
-    Issuer,
-    KeyDomain,
-    /// Objects may have moved from one access file to another.
-    Listing,
-    NewNode,
-    Rotator,
-    Settings,
-    Value,
-    VersionLimit,
-    /// New values, deletions or both.
-    Write,
 }

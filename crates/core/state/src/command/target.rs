@@ -383,6 +383,7 @@ impl CommandBody {
             | Self::ResetTime { .. }
             | Self::ContinueTimeReset
             | Self::PurgeCandidates
+            | Self::ResumeAccess
             | Self::RotateRoot
             | Self::RetireRootKey
             | Self::RotateAuthority(_)

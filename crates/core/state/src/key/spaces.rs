@@ -193,6 +193,10 @@ keyspaces! {
     0x36 => Environment { account: AccountId, name: EnvironmentName }: KeyDomain,
     /// The earlier names of renamed apps, each with the present one.
     0x37 => FormerName { consumer: ConsumerRef }: types::ConsumerName,
+    /// Copies of the recovery key's envelopes, for a restore.
+    0x38 => RecoveryEnvelope { domain: KeyDomain, epoch: types::KekEpoch }: record::EnvelopeRecord,
+    /// Copies of the places and key domains of stores, for a restore.
+    0x39 => StoreReach { store: StoreId }: record::StoreReachRecord,
     /// Applied index, log time and head of the chain, one record.
     0x80 => Head: record::HeadRecord,
     /// Operator tokens by hash.
@@ -320,6 +324,8 @@ keyspaces! {
     0xbd => Listing { account: AccountId, object: [u8; 32] }: record::ListingRecord,
     /// For an operator token that replaced another, the hash of the first token in that line.
     0xbe => FirstToken { hash: [u8; 32] }: [u8; 32],
+    /// Operator tokens from before this time are suspended, one record.
+    0xbf => Suspension: UnixMillis,
     /// The newest backup that was saved, one record.
     0xc0 => LastBackup: record::LastBackupRecord,
     /// The last write that made earlier backups unsafe to restore, one record.

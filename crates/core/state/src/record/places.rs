@@ -1,4 +1,4 @@
-//! Where a store belongs, and which environments an edge has lost. Control only, since feature level 12.
+//! Where a store belongs, and which environments an edge has lost. Since feature level 12.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -44,3 +44,11 @@ pub struct LostDomainsRecord {
     pub domains: BTreeMap<KeyDomain, UnixMillis>,
 }
 stored!(LostDomainsRecord, "a record of lost key domains");
+
+/// Who can reach a store: the roles of its place, and the edges of its key domain. Propagated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreReachRecord {
+    pub place: Place,
+    pub domain: KeyDomain,
+}
+stored!(StoreReachRecord, "a store's reach");

@@ -400,6 +400,9 @@ reasons! {
         "the role would outlive your own, which expires in {left}";
     429 NeedsLastingAccess { left: String }: Denied,
         "what this changes cannot expire, but your own access to it does in {left}";
+    430 AccessSuspended: Denied,
+        "a restore has suspended operator access, because some may have been revoked after its backup; an \
+         administrator confirms it with `cinnabar cluster take-over --confirm-access`";
 
     // The cluster, its nodes and its signers.
     500 ClusterExists: AlreadyExists, "the cluster is already initialised";

@@ -89,6 +89,11 @@ prop_compose! {
             Keyspace::Settings => TypedKey::Settings,
             Keyspace::Environment => TypedKey::Environment { account, name: domain.as_str().parse().unwrap() },
             Keyspace::FormerName => TypedKey::FormerName { consumer },
+            Keyspace::RecoveryEnvelope => {
+                TypedKey::RecoveryEnvelope { domain: types::KeyDomain::global(), epoch: types::KekEpoch::new(u32::MAX) }
+            }
+            Keyspace::StoreReach => TypedKey::StoreReach { store },
+            Keyspace::Suspension => TypedKey::Suspension,
             Keyspace::StorePlace => TypedKey::StorePlace { store },
             Keyspace::LostDomains => TypedKey::LostDomains { node: NodeId::new(large) },
             Keyspace::SignerSet => TypedKey::SignerSet { version: small },

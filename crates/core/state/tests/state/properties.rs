@@ -481,6 +481,20 @@ proptest! {
     }
 
     #[test]
+    fn replica_fills_the_gap_after_any_backup(steps in steps(), cut in any::<prop::sample::Index>()) {
+        let fixture = run(&steps);
+        let (backup, _) = replay(&fixture.log[..=cut.index(fixture.log.len())]);
+
+        let filled = backup.fill_gap(&fixture.follower, fixture.state.last_time()).unwrap().state;
+        assert_consistent(&filled);
+        let list_values = |state: &State| {
+            let is_value = |key: &Key| matches!(key.decode(), Ok(TypedKey::Value { .. }));
+            state.propagated().records().filter(|(key, _)| is_value(key)).map(|(key, value)| (key.clone(), value.to_bytes())).collect::<BTreeMap<_, _>>()
+        };
+        prop_assert_eq!(list_values(&filled), list_values(&fixture.state));
+    }
+
+    #[test]
     fn bucket_hashes_cover_every_replicated_record(steps in steps()) {
         let fixture = run(&steps);
         let state = fixture.state.propagated();

@@ -219,6 +219,7 @@ impl Service {
 
         let _waiting = self.begin_wait_if_behind(credential, freshness)?;
         self.lookup.wait_for_position(freshness, credential.position_timeout(&self.options)).await;
+        self.check_not_lost(freshness)?;
         match proven {
             Ok(caller) if account.is_some() => {
                 let reader = self

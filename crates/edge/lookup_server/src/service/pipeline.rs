@@ -109,8 +109,11 @@ impl StreamLookups {
         let tag = request.tag;
         let parsed = GetTarget::try_from(request.get.unwrap_or_default()).map_err(LookupError::from);
         let Self { service, callers, waiting } = self;
-        let parsed =
-            parsed.and_then(|get| Ok((callers.caller(service, get.consumer, consumer)?, get.wanted, get.freshness)));
+        let parsed = parsed.and_then(|get| {
+            let caller = callers.caller(service, get.consumer, consumer)?;
+            service.check_not_lost(get.freshness)?;
+            Ok((caller, get.wanted, get.freshness))
+        });
         let (caller, wanted, freshness) = match parsed {
             Ok(parsed) => parsed,
             Err(error) => return Some(TaggedOutcome { tag, outcome: Err(service.reject(&callers.credential, error)) }),
@@ -125,6 +128,7 @@ impl StreamLookups {
         let caller = caller.clone();
         let wait = async move {
             service.wait_for_position(&caller, freshness, service.options.position_timeout).await?;
+            service.check_not_lost(freshness)?;
             service.lookup.authorize(&Query { caller: &caller, wanted: &wanted, freshness }).await
         };
         waiting.push(wait.map(move |outcome| Finished::Lookup(TaggedOutcome { tag, outcome })).boxed());

@@ -56,12 +56,20 @@ impl OpenWatch {
     ) -> Result<Self, LookupError> {
         let reject = |error| service.reject(credential, error);
         let named = request.consumer.map(ConsumerTarget::try_from).transpose().map_err(reject)?;
-        let resume = ResumeToken::parse(&request.resume_token).map_err(reject)?;
+        let mut resume = ResumeToken::parse(&request.resume_token).map_err(reject)?;
         let mut freshness = FreshnessTarget::from(request.freshness);
         freshness.min_position = freshness.min_position.max(resume.map(|token| token.position));
 
         let caller = service.verify_caller(credential, named)?;
+        let serving = service.lookup.serving();
+        let began = serving.now();
         service.catch_up(credential, &caller, freshness).await?;
+
+        // A checkpoint from after the call began covers whatever the reader has seen of this history.
+        let is_unreachable = |position| serving.position() < Some(position) && serving.checkpoint_time() > Some(began);
+        if resume.take_if(|token| serving.is_lost(token.position) || is_unreachable(token.position)).is_some() {
+            freshness = FreshnessTarget::from(request.freshness);
+        }
         let deny = |error| service.lookup.deny(&caller, None, error);
         let consumer = service.lookup.identify_reader(&caller, freshness).map_err(deny)?;
         let owner = PermitOwner::Consumer(consumer.clone());

@@ -4,7 +4,10 @@ use std::{fs, os::unix::fs::PermissionsExt};
 
 use tests::{
     process::{Fleet, FleetOptions, Ports, Role, WallClock, until},
-    support::fleet::{log, other_controls, restore_disk_image, save_disk_image, text, until_diagnosed, until_healthy},
+    support::{
+        fleet::{log, other_controls, restore_disk_image, save_disk_image, text, until_diagnosed, until_healthy},
+        restores::{restore_from_data, restore_node},
+    },
 };
 
 use super::{
@@ -102,59 +105,36 @@ async fn heavy_documented_recovery_from_quorum_loss_works() {
         .await;
 
         fleet.stop(&survivor).await;
-        let data = text(&fleet.data(&survivor));
-        let config = text(&fleet.config(&survivor));
-        save_backup_and_log(fleet, &["--from-data", &data, "--config", &config]).await;
-        restore(fleet, &survivor).await;
+        restore_from_data(fleet, &survivor).await;
+        finish_recovery(fleet).await;
     };
     site.run("Recover from quorum loss: two of three control nodes destroyed", steps).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_documented_restore_of_a_lost_control_plane_works() {
-    const WRITES_AFTER: usize = 20;
     let Site { mut fleet, mut writers } = Site::start(2, FleetOptions::default()).await;
     let drill = Drill::begin("Restore a lost control plane: all three destroyed", &fleet, &writers);
     writers.until_acknowledged(10).await;
-    let saved_at_least = writers.acknowledged();
-    save_backup_and_log(&fleet, &[]).await;
-    writers.until_acknowledged(WRITES_AFTER).await;
+    let backup = text(&fleet.dir().join("last.cbsnap"));
+    fleet.cli.ok(&["backup", "save", &backup]).await;
+    writers.until_acknowledged(20).await;
 
     for node in fleet.names(Role::Control) {
         fleet.kill(&node);
     }
-    // Add one for a write whose response may still be in flight.
-    let lost_at_most = writers.acknowledged() + 1 - saved_at_least;
+    restore_node(&mut fleet, "control-1", &[&backup]).await;
+    finish_recovery(&mut fleet).await;
 
-    restore(&mut fleet, "control-1").await;
-    let lost = usize::try_from(drill.end_with_losses(&fleet, &mut writers).await).unwrap();
-    assert!(
-        (WRITES_AFTER - 1..=lost_at_most).contains(&lost),
-        "only the writes after the backup may be lost, but {lost} were"
-    );
+    let lost = drill.end_with_losses(&fleet, &mut writers).await;
+    assert!(lost <= 1, "only a write on its way to the edges may be lost, but {lost} were");
 }
 
-async fn save_backup_and_log(fleet: &Fleet, options: &[&str]) {
-    fleet.cli.ok(&[&["backup", "save", &text(&fleet.dir().join("last.cbsnap"))], options].concat()).await;
-    fleet.cli.ok(&[&["audit", "export", &text(&fleet.dir().join("audit.jsonl"))], options].concat()).await;
-}
-
-/// Restores the saved backup on the machine of `node`, and adds two control nodes.
-async fn restore(fleet: &mut Fleet, node: &str) {
-    fs::rename(fleet.data(node), fleet.dir().join("old")).unwrap();
-    let [backup, export] = ["last.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
-    let config = text(&fleet.config(node));
-    let recovery = text(&fleet.recovery_key());
-    let restore =
-        ["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export];
-    fleet.cli.ok(&[&restore[..], &["--dry-run"]].concat()).await;
-    fleet.cli.ok(&restore).await;
-
-    fleet.start_node(node).await;
+/// Adds two control nodes to the restored one.
+async fn finish_recovery(fleet: &mut Fleet) {
     fleet.cli.ok(&["whoami"]).await;
     until_certified(fleet).await;
 
-    fleet.cli.ok(&["backup", "save", &backup, "--force"]).await;
     fleet.add_all(&["control-4", "control-5"].map(str::to_owned), &[]).await;
     until_healthy(fleet).await;
 }

@@ -113,16 +113,6 @@ async fn member_that_another_file_gives_access_is_not_pruned() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_reports_a_lost_move() {
-    let mut fixture = Fixture::start().await;
-    fixture.apply(0, "", &name_file("old", "shop*", "[apps.shop]")).await;
-    fixture.save_backup().await;
-    fixture.apply(0, "--take-from old", &name_file("new", "shop*", "[apps.shop]")).await;
-
-    assert_has(&fixture.lose_and_restore().await, &["moved between access files"]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn administrator_who_was_dropped_from_an_export_is_never_kept_silently() {
     let fixture = Fixture::start().await;
     fixture.operate("-a acme store create web\n-a acme role grant ana super-administrator\n-a acme role grant bo admin@acme/web").await;

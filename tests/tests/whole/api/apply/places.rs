@@ -83,11 +83,11 @@ async fn restore_repeats_what_was_withdrawn_under_a_later_name() {
     let [leaked, kept] = [(); 2].map(|()| "--format json -a acme consumer token create shop");
     let leaked: serde_json::Value = fixture.operate(leaked).await.parse().unwrap();
     let kept: serde_json::Value = fixture.operate(kept).await.parse().unwrap();
-    fixture.save_backup().await;
+    let saved = fixture.save_backup().await;
 
     let revoke = format!("-a acme consumer token revoke market {}", leaked["token_id"].as_str().unwrap());
     fixture.operate(&format!("-a acme app rename shop market\n{revoke}\n-a acme consumer unbind market db")).await;
-    assert_contains(&fixture.lose_and_restore().await, &["was renamed to market"]);
+    assert_contains(&fixture.restore_to(&saved).await, &[leaked["token_id"].as_str().unwrap()]);
 
     let tokens: serde_json::Value =
         fixture.operate("--format json -a acme consumer token list shop").await.parse().unwrap();

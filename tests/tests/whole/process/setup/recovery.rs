@@ -55,7 +55,7 @@ async fn store_returns_from_a_backup_while_others_take_writes() {
     fixture.run(0, "app create shop --from ~/.env --user $USER --dir ~/one").await;
     fixture.run(0, "app create other --from ~/.env").await;
     fixture.run(0, "secret delete other/GONE --yes --force").await;
-    fixture.save_by_revoking().await;
+    fixture.until_saved("one/backups").await;
     let before = format_now();
     fixture.run(0, "backup save ~/one/backups/a.cbsnap").await;
 
@@ -117,7 +117,7 @@ async fn recovered_value_keeps_its_link_to_an_old_password() {
     let fixture = Fixture::with_cluster().await;
     fs::write(fixture.at(".env"), "PW=old\nURL=u:${PW}@db\n").unwrap();
     fixture.run(0, "app create shop --from ~/.env --references expand").await;
-    fixture.save_by_revoking().await;
+    fixture.until_saved("one/backups").await;
     fixture.run(0, "backup save ~/one/backups/a.cbsnap").await;
 
     fs::write(fixture.at(".env"), "PW=new\nURL=u:${PW}@db\n").unwrap();
@@ -132,7 +132,7 @@ async fn new_secret_that_was_only_staged_does_not_return() {
     fixture.run(0, "app create shop --from ~/.env").await;
     fs::write(fixture.at("pair.env"), "DB=staged\nDB_USER=staged\n").unwrap();
     fixture.run(0, "secret import shop ~/pair.env --update --stages 50% --soak 1h").await;
-    fixture.save_by_revoking().await;
+    fixture.until_saved("one/backups").await;
     fixture.run(0, "backup save ~/one/backups/a.cbsnap").await;
     fixture.run(0, "rollout abort shop/DB").await;
 

@@ -25,6 +25,8 @@ const fn warning(kind: FindingKind, causes: &'static str) -> Kind {
 
 #[rustfmt::skip]
 pub(super) const KINDS: &[Kind] = &[
+    fault(FindingKind::RevocationUndone,
+        "An edge that missed the take-over knows of revocations that the restore lacks. Only that edge denies them."),
     fault(FindingKind::HistoryLost,
         "The control plane was started from a VM snapshot or an old copy of its data. Writes and its own lookups have \
          stopped. Edges keep serving, but receive no revocations."),
@@ -154,11 +156,8 @@ pub(super) const KINDS: &[Kind] = &[
         "Tokens are not renewed automatically. Clients that use this token lose access when it expires."),
     warning(FindingKind::AuthorityExpires,
         "The CA is not rotated automatically. Clients such as curl reject an expired one."),
-    warning(FindingKind::RevocationUndone,
-        "The token was revoked after the backup, and the restore had no record of that."),
     warning(FindingKind::FormerNodesRunning,
-        "The restore ran without --stop-former-nodes. A former control plane \
-         accepts revoked tokens, and acknowledges writes that reach no edge."),
+        "A former control plane accepts revoked tokens, and acknowledges writes that reach no edge."),
     warning(FindingKind::AuditCorrupt,
         "The disk is failing, or the files were changed. Exports take lost entries from other control nodes."),
     warning(FindingKind::SecretFileLeft,

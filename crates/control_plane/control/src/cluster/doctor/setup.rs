@@ -33,7 +33,7 @@ pub(super) fn watch(core: &Arc<Core>, config: Arc<ControlConfig>) {
 
 fn check_setup(core: &Core, config: &ControlConfig) -> SetupReport {
     let mut report = SetupReport { has_backup_schedule: core.backups.every.is_some(), ..SetupReport::default() };
-    let directory = &config.backups.folder;
+    let directory = &core.backups.dir;
     let now = core.now();
 
     let create = || if directory.is_dir() { Ok(()) } else { RealDisk.create_dir_all(directory) };

@@ -16,6 +16,7 @@ use state::{Principal, Reply, ReplyBody, Right, State};
 use wire::{ErrorKind, v1};
 
 use self::{
+    history::History,
     plan::{Plan, Step},
     source::{Opening, Source},
 };
@@ -51,39 +52,42 @@ async fn recover(
         let _permit = permit;
         prepare(&shared.0, &shared.1, &caller, state, &message)
     });
-    let (mut reply, plan) = prepared.await??;
+    let (mut reply, plans) = prepared.await??;
 
-    if let Some(plan) = plan
-        && !is_dry_run
-    {
-        let writing = Box::pin(commit(core.clone(), Call { deadline: None, ..call }, principal, plan));
+    if !plans.is_empty() && !is_dry_run {
+        let writing = Box::pin(commit(core.clone(), Call { deadline: None, ..call }, principal, plans));
         reply.receipt = run_detached(&core, "backups.recover", writing).await?;
     }
     Ok(reply)
 }
 
-/// Returns no plan if the caller must unwrap keys first. Blocks.
+/// Returns a plan for each store, or none if the caller must unwrap keys first. Blocks.
 fn prepare(
     core: &Core,
     call: &Call,
     caller: &Caller,
     mut state: State,
     message: &v1::RecoverSecretsRequest,
-) -> Result<(v1::RecoverSecretsReply, Option<Plan>), ApiError> {
+) -> Result<(v1::RecoverSecretsReply, Vec<Plan>), ApiError> {
     let mut reply = v1::RecoverSecretsReply { file: source::choose_file(core, message)?, ..Default::default() };
-    let source = match Source::open(core, caller, &state, &reply.file, message)? {
-        Opening::Open(source) => source,
-        Opening::Locked(keys) => return Ok((v1::RecoverSecretsReply { locked_keys: Some(keys), ..reply }, None)),
+    let sources = match Source::open(core, caller, &state, &reply.file, message)? {
+        Opening::Open(sources) => sources,
+        Opening::Locked(keys) => return Ok((v1::RecoverSecretsReply { locked_keys: Some(keys), ..reply }, Vec::new())),
     };
-    reply.time_ms = source.state.last_time().get();
+    reply.time_ms = sources.first().map_or(0, |source| source.state.last_time().get());
 
-    let plan = Plan::new(core, &state, *source, message.confirmed, &mut reply)?;
-    for step in &plan.steps {
-        let planned = plan.build_command(core, &state, step)?;
-        let (_, rehearsed) = write::apply_to_copy(core, call, &mut state, caller.principal(), planned)?;
-        warn_about_rollout(call, &rehearsed);
+    let histories = History::read(core, &state, &sources)?;
+    let mut plans = Vec::new();
+    for store in sources.into_iter().zip(histories) {
+        let plan = Plan::new(core, &state, store, message, &mut reply)?;
+        for step in &plan.steps {
+            let planned = plan.build_command(core, &state, step)?;
+            let (_, rehearsed) = write::apply_to_copy(core, call, &mut state, caller.principal(), planned)?;
+            warn_about_rollout(call, &rehearsed);
+        }
+        plans.push(plan);
     }
-    Ok((reply, Some(plan)))
+    Ok((reply, plans))
 }
 
 fn warn_about_rollout(call: &Call, reply: &Reply) {
@@ -98,13 +102,14 @@ async fn commit(
     core: Arc<Core>,
     call: Call,
     principal: Principal,
-    plan: Plan,
+    plans: Vec<Plan>,
 ) -> Result<Option<v1::Receipt>, ApiError> {
     let mut receipt = None;
-    for step in &plan.steps {
-        let result = match propose(&core, &call, principal, &plan, step).await {
+    let steps: Vec<_> = plans.iter().flat_map(|plan| plan.steps.iter().map(move |step| (plan, step))).collect();
+    for (plan, step) in steps {
+        let result = match propose(&core, &call, principal, plan, step).await {
             // Another write has replaced the data key.
-            Err(error) if error.kind == ErrorKind::Reseal => propose(&core, &call, principal, &plan, step).await,
+            Err(error) if error.kind == ErrorKind::Reseal => propose(&core, &call, principal, plan, step).await,
             result => result,
         };
         receipt = Some(result?.position.into());

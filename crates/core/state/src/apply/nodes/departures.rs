@@ -69,7 +69,12 @@ pub(crate) fn remove(view: &mut View<'_>, node: NodeId) -> Verdict<ReplyBody> {
     Ok(ReplyBody::NodeRemoved { node })
 }
 
-fn put_former(view: &mut View<'_>, node: NodeId, record: NodeRecord, departure: Option<Departure>) -> Result<(), Halt> {
+pub(crate) fn put_former(
+    view: &mut View<'_>,
+    node: NodeId,
+    record: NodeRecord,
+    departure: Option<Departure>,
+) -> Result<(), Halt> {
     let labels = if departure.is_none() { record.labels } else { BTreeMap::new() };
     let kept = NodeRecord { envelope_key: Vec::new(), labels, ..record };
     let domains = view.state.domains_of_node(node)?;
@@ -115,7 +120,7 @@ pub(crate) fn revoke(
 
 /// Records, for each key domain, until when a revoked node could decrypt new values. Exposed secrets can then be
 /// counted without scanning all former nodes.
-fn note_revoked(view: &mut View<'_>, node: NodeId) -> Result<(), Halt> {
+pub(crate) fn note_revoked(view: &mut View<'_>, node: NodeId) -> Result<(), Halt> {
     for (domain, until) in view.state.domains_held_until(node)? {
         let key = key::LastRevoked { domain };
         let revoked = LastRevokedRecord { until: until.unwrap_or(view.time), node };

@@ -116,7 +116,6 @@ pub(crate) fn release(view: &mut View<'_>, node: NodeId, record: &NodeRecord) ->
     registry.members = registry.members.saturating_sub(1);
     registry.controls.remove(&node);
     view.put(key::Registry, &registry);
-    // A restore registers a rejoined edge before it revokes the former one of the same name.
     let name = key::NodeName { name: record.name.clone() };
     if view.read(name.clone())? == Some(node) {
         view.delete(name);

@@ -76,7 +76,7 @@ fn check_data(survey: &Survey, node: &Node, cases: &mut Cases) -> bool {
     }
     if !node.machine.revived_tokens.is_empty() {
         let tokens = &node.machine.revived_tokens;
-        cases.add(FindingKind::RevocationUndone, name, format!("accepts revoked tokens again: {tokens}"));
+        cases.add(FindingKind::RevocationUndone, name, format!("still denies {tokens}"));
     }
     if node.corrupt_files > 0 {
         cases.add(FindingKind::CorruptionFound, name, "has moved corrupt files to raft/corrupt/");

@@ -2,11 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use state::{
-    AuditEntry, AuditField, AuditOutcome, State,
-    properties::{Report, Restore},
-    record::AuditHeadRecord,
-};
+use state::{AuditEntry, AuditField, AuditOutcome, CommandKind, State, record::AuditHeadRecord};
 use types::{SecretId, Version};
 
 use super::source::Source;
@@ -30,12 +26,14 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Blocks, and asks the peers for entries that this node lacks.
-    pub(super) fn read(core: &Core, live: &State, source: &Source) -> Result<Self, ApiError> {
-        let log = &core.audit.log;
-        let mut last = source.state.audit_head()?;
+    /// Returns the history of each source, which all have the same state. Blocks, and asks the peers for entries that
+    /// this node lacks.
+    pub(super) fn read(core: &Core, live: &State, sources: &[Source]) -> Result<Vec<Self>, ApiError> {
+        let Some(first) = sources.first() else { return Ok(Vec::new()) };
+        let mut last = first.state.audit_head()?;
         let head = live.audit_head()?;
-        let mut history = Self { is_complete: log.flush_pending().is_ok(), ..Self::default() };
+        let mut is_complete = core.audit.log.flush_pending().is_ok();
+        let mut histories: Vec<_> = sources.iter().map(|_| Self { is_complete: true, ..Self::default() }).collect();
 
         while last.sequence < head.sequence {
             let run = read_run(core, last.sequence + 1..head.sequence + 1, READ_BYTES).unwrap_or_default();
@@ -44,14 +42,16 @@ impl History {
             }
             for (sequence, stored) in &run {
                 let entry = AuditEntry::decode(stored).ok();
-                history.is_complete &= entry.as_ref().is_some_and(|entry| entry.previous == last.hash);
-                entry.inspect(|entry| history.add_entry(source, entry));
+                is_complete &= entry.as_ref().is_some_and(|entry| entry.previous == last.hash);
+                if let Some(entry) = &entry {
+                    histories.iter_mut().zip(sources).for_each(|(history, source)| history.add_entry(source, entry));
+                }
                 last = AuditHeadRecord { sequence: *sequence, hash: AuditEntry::hash_of(stored) };
             }
         }
 
-        history.is_complete &= last == head;
-        Ok(history)
+        histories.iter_mut().for_each(|history| history.is_complete &= is_complete && last == head);
+        Ok(histories)
     }
 
     fn add_entry(&mut self, source: &Source, entry: &AuditEntry) {
@@ -63,16 +63,23 @@ impl History {
             return;
         }
 
-        match entry.action.properties().restore {
-            Restore::Report(Report::Destruction) => {
+        match entry.action {
+            CommandKind::Destroy => {
                 let version = entry.detail.as_ref().and_then(|detail| detail.version);
                 self.destroyed.extend(target.secrets.iter().map(|secret| (*secret, version)));
                 self.destroyed_names.extend(context.into_iter().flat_map(|context| context.secret_names.clone()));
             }
-            Restore::Report(Report::Rotator) => self.rotated.extend(&target.secrets),
-            Restore::Report(Report::KeyDomain) => self.has_new_reach = true,
+            CommandKind::ChangeRotator => self.rotated.extend(&target.secrets),
+            CommandKind::MoveStore => self.has_new_reach = true,
             // Older entries do not say what was edited.
-            Restore::Report(Report::Edit) if context.is_none() => self.is_complete = false,
+            CommandKind::EditSecret
+            | CommandKind::EditWithReminder
+            | CommandKind::EditStore
+            | CommandKind::ChangeSecret
+                if context.is_none() =>
+            {
+                self.is_complete = false
+            }
             _ => {}
         }
 

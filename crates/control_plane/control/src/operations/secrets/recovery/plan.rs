@@ -48,21 +48,32 @@ impl Plan {
     pub(super) fn new(
         core: &Core,
         live: &State,
-        source: Source,
-        is_confirmed: bool,
+        (source, history): (Source, History),
+        message: &v1::RecoverSecretsRequest,
         reply: &mut v1::RecoverSecretsReply,
     ) -> Result<Self, ApiError> {
         let same = live.store(source.store)?.map(|_| source.store);
         let target = same.or(live.store_id(source.record.account, &source.record.name)?);
         let store = target.unwrap_or_else(|| StoreId::from_bytes(core.entropy.id()));
-        let judge = Judge { core, live, source: &source, target, history: History::read(core, live, &source)? };
+        let judge = Judge { core, live, source: &source, target, history };
+        let can_be_undeleted = message.all_stores
+            && target.is_none()
+            && live.deleted_store_record(source.record.account, source.store)?.is_some();
 
         let mut steps = Vec::new();
         let mut batch_bytes = 0;
         for (index, saved) in source.secrets.iter().enumerate() {
             let existing = live.secret_by_name(store, &saved.record.name)?;
-            let (action, reason) = judge.decide(saved, existing.as_ref(), is_confirmed)?;
-            let name = saved.record.name.to_string();
+            // A new store under the old name would stand in the way of the undelete, which also brings back access.
+            let (action, reason) = match can_be_undeleted {
+                true => (RecoveryAction::Skip, "its store was deleted: undelete the app or the store first"),
+                false => judge.decide(saved, existing.as_ref(), message.confirmed)?,
+            };
+            let name = match message.all_stores {
+                true if action == RecoveryAction::Unchanged => continue,
+                true => format!("{}/{}", source.record.name, saved.record.name),
+                false => saved.record.name.to_string(),
+            };
             reply.secrets.push(v1::RecoveredSecret { name, action: action.into(), reason: reason.to_owned() });
             if !matches!(action, RecoveryAction::Create | RecoveryAction::Update) {
                 continue;
@@ -85,8 +96,8 @@ impl Plan {
             }
         }
 
-        reply.creates_store = target.is_none() && !steps.is_empty();
-        if reply.creates_store {
+        if target.is_none() && !steps.is_empty() {
+            reply.creates_store = true;
             let scopes = source.state.store_scopes(source.store)?.filter(|scopes| *scopes != ScopeSet::WORKERS);
             steps.splice(..0, [Step::CreateStore].into_iter().chain(scopes.map(Step::SetScopes)));
         }
@@ -212,6 +223,12 @@ impl Judge<'_> {
         existing: Existing<'_>,
         is_confirmed: bool,
     ) -> Result<(RecoveryAction, &'static str), ApiError> {
+        let is_same = |(id, record): &(SecretId, SecretRecord)| {
+            *id == saved.id && record.candidate.is_none() && record.current_entry() == Some(&saved.current)
+        };
+        if existing.is_some_and(is_same) {
+            return Ok((RecoveryAction::Unchanged, ""));
+        }
         if let Some(reason) = self.find_obstacle(saved, existing)? {
             return Ok((RecoveryAction::Skip, reason));
         }
@@ -285,7 +302,14 @@ impl Judge<'_> {
             _ => false,
         };
 
+        let is_skipped = |entry: &state::record::VersionEntry| {
+            entry.created > source.state.last_time() && source.unreached.is_some_and(|at| entry.created <= at)
+        };
         let doubts = [
+            (
+                existing.is_some_and(|(_, record)| record.versions.iter().any(is_skipped)),
+                "the log does not reach that time, and it had a newer value by then",
+            ),
             (is_gone && !history.is_complete, "it may have been destroyed: the audit log has a gap"),
             (history.destroyed_names.contains(saved.record.name.as_str()), "a value of this name was destroyed"),
             (is_gone && history.has_new_version_limit, "a lower version limit may have removed it on purpose"),

@@ -1,21 +1,22 @@
-//! Opens one store of a backup, with a key ring of its own.
+//! Opens the stores of a backup, with a key ring of their own, and replays the log up to the requested time.
 
 use std::{
     collections::BTreeSet,
     fs::File,
     path::{Component, Path},
+    sync::Arc,
 };
 
 use backup::{BackupError, BackupReader, Header, Origin};
 use seal::{KeyRing, Plaintext, Recipient};
 use state::{
-    EnvelopeHolder, Key, State, TypedKey,
+    EnvelopeHolder, Keyspace, Prefix, State, TypedKey,
     record::{Place, SecretRecord, StoreRecord, ValueRecord, VersionEntry},
 };
-use types::{AccountId, Hash, KekEpoch, KeyDomain, NodeId, SecretId, SecretName, StoreId, StoreName};
+use types::{Hash, KekEpoch, KeyDomain, NodeId, SecretId, SecretName, StoreId, UnixMillis};
 use wire::{
     ErrorKind,
-    parse::{self, FieldError, IdOrName, StoreTarget},
+    parse::{self, FieldError, StoreTarget},
     v1,
 };
 
@@ -59,7 +60,7 @@ fn reject_file(error: impl Into<BackupError>) -> ApiError {
 }
 
 pub(super) enum Opening {
-    Open(Box<Source>),
+    Open(Vec<Source>),
     Locked(v1::LockedBackupKeys),
 }
 
@@ -78,8 +79,10 @@ pub(super) struct Source {
     pub(super) record: StoreRecord,
     /// Sorted by name, which is the order of the reply.
     pub(super) secrets: Vec<SavedSecret>,
+    /// The requested time, if the log ends before it.
+    pub(super) unreached: Option<UnixMillis>,
     /// The KEKs that the node's own ring lacks.
-    ring: KeyRing,
+    ring: Arc<KeyRing>,
 }
 
 impl Source {
@@ -90,9 +93,11 @@ impl Source {
         file: &str,
         message: &v1::RecoverSecretsRequest,
     ) -> Result<Opening, ApiError> {
-        let target: StoreTarget = parse_required("store", message.store.clone())?;
-        let account = resolve::account(live, caller, target.account.as_ref())?;
-        let secret =
+        let target: Option<StoreTarget> =
+            if message.all_stores { None } else { Some(parse_required("store", message.store.clone())?) };
+        let account =
+            target.as_ref().map(|target| resolve::account(live, caller, target.account.as_ref())).transpose()?;
+        let secret: Option<SecretName> =
             if message.secret.is_empty() { None } else { Some(parse::name("secret", message.secret.clone())?) };
 
         let path = core.backups.dir.join(file);
@@ -108,42 +113,54 @@ impl Source {
 
         let sent = message.keys.iter().find(|key| key.domain.is_empty());
         header.envelopes.extend(sent.map(|key| (Recipient::Node(core.node), key.envelope.to_vec())));
-        let Ok((_, key)) = backup::unwrap_backup_key(&header, &core.enrolment.envelope_key()) else {
+        let Ok(unwrapped) = backup::unwrap_backup_key(&header, &core.enrolment.envelope_key()) else {
             let envelopes = header.envelopes.iter().filter(|(recipient, _)| *recipient == Recipient::Recovery);
             let keys = envelopes
                 .map(|(_, bytes)| v1::WrappedBackupKey { envelope: bytes.clone().into(), ..Default::default() });
             return Ok(ask_for_keys(core, &header, keys.collect()));
         };
 
-        let mut filter = StoreFilter { account, store: target.store, secret, found: None, secrets: BTreeSet::new() };
-        let origins = list_origins(core, live)?;
-        let state = backup::open_excerpt(reader, &key, &origins, &mut |key, value| filter.keeps(key, value));
-        let source = Self::read_store(core, state.map_err(reject_file)?, &header, filter)?;
-
-        let locked = source.unlock_keks(core, &message.keys)?;
-        Ok(if locked.is_empty() { Opening::Open(source.into()) } else { ask_for_keys(core, &header, locked) })
-    }
-
-    fn read_store(core: &Core, state: State, header: &Header, filter: StoreFilter) -> Result<Self, ApiError> {
+        let opened = backup::open_with(reader, unwrapped, &list_origins(core, live)?).map_err(reject_file)?;
+        let (state, unreached) = replay_log(core, opened.state, message.at_ms);
         let lacks = |what: &str| {
-            let time = runtime::date(header.time.get());
+            let time = runtime::date(state.last_time().get());
             ApiError::new(ErrorKind::NotFound, format!("the backup from {time} has no such {what}: try another time"))
         };
-        let (store, record) = filter.found.ok_or_else(|| lacks("store"))?;
-        if filter.secret.is_some() && filter.secrets.is_empty() {
+
+        let stores = match target.zip(account) {
+            Some((StoreTarget { store, .. }, account)) => {
+                let named = store.name.as_ref().map(|name| state.store_id(account, name)).transpose()?.flatten();
+                let is_own = |id: &StoreId| {
+                    state.store(*id).is_ok_and(|found| found.is_some_and(|found| found.account == account))
+                };
+                vec![store.id.filter(is_own).or(named).ok_or_else(|| lacks("store"))?]
+            }
+            None => list_ids(&state, &Prefix::keyspace(Keyspace::Store)).map(|(store, _)| store).collect(),
+        };
+
+        let ring = Arc::new(KeyRing::new(core.cluster));
+        let mut sources = Vec::new();
+        for store in stores {
+            let Some(record) = state.store(store)? else { continue };
+            let secrets = read_secrets(&state, store, secret.as_ref())?;
+            let (state, ring) = (state.clone(), ring.clone());
+            sources.push(Self { state, saved_by: header.saved_by, store, record, secrets, unreached, ring });
+        }
+        if secret.is_some() && sources.iter().all(|source| source.secrets.is_empty()) {
             return Err(lacks("secret"));
         }
 
-        let mut secrets = Vec::new();
-        for id in filter.secrets {
-            let incomplete = || broken("a secret in the backup lacks its current value");
-            let record = state.secret(store, id)?.ok_or_else(incomplete)?;
-            let current = *record.current_entry().ok_or_else(incomplete)?;
-            let value = state.value(id, current.value_id)?.ok_or_else(incomplete)?;
-            secrets.push(SavedSecret { id, record, current, value });
+        let mut needed = BTreeSet::new();
+        for source in &sources {
+            for secret in &source.secrets {
+                needed.insert(source.find_epoch(secret)?);
+            }
         }
-        secrets.sort_by(|one, other| one.record.name.cmp(&other.record.name));
-        Ok(Self { state, saved_by: header.saved_by, store, record, secrets, ring: KeyRing::new(core.cluster) })
+        let locked = sources.first().map(|first| first.unlock_keks(core, &needed, &message.keys)).transpose()?;
+        Ok(match locked.filter(|locked| !locked.is_empty()) {
+            Some(locked) => ask_for_keys(core, &header, locked),
+            None => Opening::Open(sources),
+        })
     }
 
     /// The store's project and environment. A backup from before feature level 12 has them only in an app's record.
@@ -162,9 +179,12 @@ impl Source {
     }
 
     /// Returns the recovery key's envelopes of the KEKs that stay locked.
-    fn unlock_keks(&self, core: &Core, sent: &[v1::WrappedBackupKey]) -> Result<Vec<v1::WrappedBackupKey>, ApiError> {
-        let needed: BTreeSet<_> =
-            self.secrets.iter().map(|secret| self.find_epoch(secret)).collect::<Result<_, _>>()?;
+    fn unlock_keks(
+        &self,
+        core: &Core,
+        needed: &BTreeSet<(KeyDomain, KekEpoch)>,
+        sent: &[v1::WrappedBackupKey],
+    ) -> Result<Vec<v1::WrappedBackupKey>, ApiError> {
         let key = core.enrolment.envelope_key();
 
         let mut locked = Vec::new();
@@ -220,55 +240,39 @@ fn list_origins(core: &Core, live: &State) -> Result<Vec<Origin>, ApiError> {
     Ok(recovery.into_iter().chain(first.map(Origin::Signers)).collect())
 }
 
-/// Picks one store's records. In key order, a store comes before its secrets, and those before their values.
-struct StoreFilter {
-    account: AccountId,
-    store: IdOrName<StoreId, StoreName>,
-    secret: Option<SecretName>,
-    found: Option<(StoreId, StoreRecord)>,
-    secrets: BTreeSet<SecretId>,
+/// Brings a backup's state forward to the time `at_ms`, unless that is 0. Also returns that time if the log ends sooner.
+fn replay_log(core: &Core, state: State, at_ms: u64) -> (State, Option<UnixMillis>) {
+    if at_ms == 0 {
+        return (state, None);
+    }
+    let at = UnixMillis::new(at_ms);
+    let directory = Directory::new(core.backups.dir.clone(), core.cluster, core.node);
+    let paths: Vec<_> = directory.list_log_files().iter().map(|file| directory.locate_log_file(file)).collect();
+    let replayed = backup::replay_log(state, &paths, &core.enrolment.envelope_key(), Some(at));
+    (replayed.state, (!replayed.has_reached_time).then_some(at))
 }
 
-impl StoreFilter {
-    fn keeps(&mut self, key: &Key, value: &[u8]) -> bool {
-        let Ok(key) = key.decode() else { return false };
-        match key {
-            TypedKey::Store { store } => StoreRecord::decode(value).is_ok_and(|record| self.keeps_store(store, record)),
-            TypedKey::Secret { store, secret } if self.found.as_ref().is_some_and(|(found, _)| *found == store) => {
-                let is_wanted = |record: SecretRecord| {
-                    !record.deleting && self.secret.as_ref().is_none_or(|name| *name == record.name)
-                };
-                SecretRecord::decode(value).is_ok_and(is_wanted) && self.secrets.insert(secret)
-            }
-            TypedKey::Value { secret, .. }
-            | TypedKey::Origin { secret, .. }
-            | TypedKey::JsonObject { secret, .. }
-            | TypedKey::Ingredients { secret, .. }
-            | TypedKey::Plain { secret }
-            | TypedKey::SecretOwner { secret }
-            | TypedKey::Rotated { secret } => self.secrets.contains(&secret),
-            TypedKey::App { consumer } => {
-                self.found.as_ref().is_some_and(|(_, record)| record.name.as_str() == consumer.name.as_str())
-            }
-            TypedKey::Dek { account, .. } => account == self.account,
-            TypedKey::Settings
-            | TypedKey::KekEpoch { .. }
-            | TypedKey::Envelope { .. }
-            | TypedKey::Rotator { .. }
-            | TypedKey::StoreDomain { .. }
-            | TypedKey::StorePlace { .. }
-            | TypedKey::StoreScopes { .. } => true,
-            _ => false,
-        }
-    }
+/// The stores or secrets under a prefix.
+fn list_ids<'a>(state: &'a State, prefix: &'a Prefix) -> impl Iterator<Item = (StoreId, Option<SecretId>)> {
+    state.scan(prefix).filter_map(|(key, _)| match key.decode() {
+        Ok(TypedKey::Store { store }) => Some((store, None)),
+        Ok(TypedKey::Secret { store, secret }) => Some((store, Some(secret))),
+        _ => None,
+    })
+}
 
-    fn keeps_store(&mut self, id: StoreId, record: StoreRecord) -> bool {
-        let is_named =
-            self.store.id == Some(id) || self.found.is_none() && self.store.name.as_ref() == Some(&record.name);
-        let is_wanted = is_named && record.account == self.account && !record.deleting;
-        if is_wanted {
-            self.found = Some((id, record));
-        }
-        is_wanted
+fn read_secrets(state: &State, store: StoreId, only: Option<&SecretName>) -> Result<Vec<SavedSecret>, ApiError> {
+    let mut secrets = Vec::new();
+    for id in list_ids(state, &Prefix::secrets(store)).filter_map(|(_, secret)| secret) {
+        let Some(record) = state.secret(store, id)?.filter(|record| only.is_none_or(|name| *name == record.name))
+        else {
+            continue;
+        };
+        let incomplete = || broken("a secret in the backup lacks its current value");
+        let current = *record.current_entry().ok_or_else(incomplete)?;
+        let value = state.value(id, current.value_id)?.ok_or_else(incomplete)?;
+        secrets.push(SavedSecret { id, record, current, value });
     }
+    secrets.sort_by(|one, other| one.record.name.cmp(&other.record.name));
+    Ok(secrets)
 }

@@ -1,4 +1,4 @@
-//! Checks that an exported audit log has not been altered. A restore does that before it trusts an export.
+//! Checks that an exported audit log has not been altered.
 //!
 //! Each entry holds the hash of the previous entry's stored bytes. The check also rebuilds each line's readable fields
 //! from its stored bytes and compares the two. It reports every entry that was removed, changed, moved or duplicated.
@@ -19,27 +19,29 @@ use std::{
 use state::AuditEntry;
 use types::NodeId;
 
-use crate::error::RestoreError;
 pub use check::{Checked, Checker, LogHead};
+use cli_core::Failure;
 
 /// The maximum line length. An entry may list thousands of secrets, in both hex and Base64.
 const LINE_BYTES_MAX: u64 = 4 << 20;
 
-pub fn parse_signer(option: &str, text: &str) -> Result<(NodeId, [u8; 32]), RestoreError> {
+pub fn parse_signer(option: &str, text: &str) -> Result<(NodeId, [u8; 32]), Failure> {
     let parsed =
         text.split_once(':').and_then(|(node, key)| Some((NodeId::new(node.parse().ok()?), types::from_hex(key)?)));
-    parsed.ok_or_else(|| RestoreError::usage(format!("{option} {text:?}: expected NODE:KEY, with 64 hex digits")))
+    parsed.ok_or_else(|| Failure::usage(format!("{option} {text:?}: expected NODE:KEY, with 64 hex digits")))
 }
 
 /// Checks an export and passes each entry to `on_entry`. Trust the entries only if the result has no faults.
-pub fn check_file(path: &Path, checker: Checker, on_entry: impl FnMut(AuditEntry)) -> Result<Checked, RestoreError> {
+pub fn check_file(path: &Path, checker: Checker, on_entry: impl FnMut(AuditEntry)) -> Result<Checked, Failure> {
     let shown = path.display().to_string();
     let reader: Box<dyn BufRead> = if shown == "-" {
         Box::new(BufReader::new(io::stdin()))
     } else {
         let file = File::open(path).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => RestoreError::NotFound(format!("{shown} does not exist")),
-            _ => RestoreError::failed(format!("cannot open {shown}: {error}")),
+            io::ErrorKind::NotFound => {
+                Failure::with_code(wire::ErrorKind::NotFound.exit_code(), format!("{shown} does not exist"))
+            }
+            _ => Failure::failed(format!("cannot open {shown}: {error}")),
         })?;
         Box::new(BufReader::with_capacity(1 << 20, file))
     };
@@ -52,12 +54,12 @@ fn check_lines(
     mut checker: Checker,
     shown: &str,
     mut on_entry: impl FnMut(AuditEntry),
-) -> Result<Checked, RestoreError> {
+) -> Result<Checked, Failure> {
     let mut line = Vec::new();
     loop {
         line.clear();
         let read = io::Read::take(&mut reader, LINE_BYTES_MAX).read_until(b'\n', &mut line);
-        match read.map_err(|error| RestoreError::failed(format!("cannot read {shown}: {error}")))? {
+        match read.map_err(|error| Failure::failed(format!("cannot read {shown}: {error}")))? {
             0 => return checker.end(),
             _ => checker.check_line(line.trim_ascii())?,
         }

@@ -10,7 +10,7 @@ use state::{AuditEntry, AuditOutcome, AuditPrincipal, CommandKind, Origin};
 use types::{ClusterId, Hash, LogIndex, NodeId, Position, UnixMillis};
 
 use super::check::{Checked, Checker, LogHead};
-use crate::error::RestoreError;
+use cli_core::Failure;
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([3; 16]);
 const NODE: NodeId = NodeId::new(7);
@@ -111,7 +111,7 @@ impl Export {
         });
     }
 
-    fn check(&self, checker: Checker) -> Result<Checked, RestoreError> {
+    fn check(&self, checker: Checker) -> Result<Checked, Failure> {
         let begin = AuditLine::Begin(self.begin.clone());
         let entries = self.entries.iter().cloned().map(AuditLine::Entry);
         let lines = [begin].into_iter().chain(entries).chain(self.end.clone().map(AuditLine::End));
@@ -253,15 +253,15 @@ fn pruned_log_is_verified_from_its_signed_truncation_record() {
 #[test]
 fn partial_or_unrecognised_export_is_a_usage_error() {
     let part = Export { begin: AuditBegin { whole: false, ..export().begin }, ..export() };
-    assert!(matches!(part.check(Checker::new(None, Vec::new())), Err(RestoreError::Usage(_))));
+    assert!(matches!(part.check(Checker::new(None, Vec::new())), Err(failure) if failure.code() == 2));
 
     let newer = Export { begin: AuditBegin { format: 2, ..export().begin }, ..export() };
-    assert!(matches!(newer.check(Checker::new(None, Vec::new())), Err(RestoreError::Usage(_))));
+    assert!(matches!(newer.check(Checker::new(None, Vec::new())), Err(failure) if failure.code() == 2));
 
     for text in ["", "nonsense", "{}"] {
         assert!(matches!(
             super::check_lines(text.as_bytes(), Checker::new(None, Vec::new()), "a test", drop),
-            Err(RestoreError::Usage(_))
+            Err(failure) if failure.code() == 2
         ));
     }
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 use state::AuditEntry;
 use types::{ClusterId, Hash, LogIndex, NodeId, UnixMillis, escape_invisible, from_hex, to_hex};
 
-use crate::error::RestoreError;
+use cli_core::Failure;
 
 /// The maximum number of gaps in the sequence numbers to track. Gaps are tracked because a missing entry may appear
 /// later in the file. It is then reported as moved instead of removed.
@@ -154,7 +154,7 @@ impl Checker {
     }
 
     /// Checks the next line.
-    pub fn check_line(&mut self, line: &[u8]) -> Result<(), RestoreError> {
+    pub fn check_line(&mut self, line: &[u8]) -> Result<(), Failure> {
         self.lines += 1;
         let parsed: Result<AuditLine, _> = serde_json::from_slice(line);
         if let Ok(parsed) = &parsed {
@@ -164,14 +164,14 @@ impl Checker {
         match parsed {
             Ok(AuditLine::Begin(begin)) if self.lines == 1 => {
                 if begin.format != AUDIT_EXPORT_FORMAT {
-                    return Err(RestoreError::usage(format!(
+                    return Err(Failure::usage(format!(
                         "the file has format {}, but this version of cinnabar reads {AUDIT_EXPORT_FORMAT}: use \
                          the version that wrote it",
                         begin.format
                     )));
                 }
                 if !begin.whole {
-                    return Err(RestoreError::usage(
+                    return Err(Failure::usage(
                         "this file cannot be verified, because a filter or missing permissions excluded some \
                          entries. Export the whole log with the role auditor for the cluster",
                     ));
@@ -179,7 +179,7 @@ impl Checker {
                 self.begin = Some(begin);
             }
             _ if self.begin.is_none() => {
-                return Err(RestoreError::usage(
+                return Err(Failure::usage(
                     "this is not a file from `cinnabar audit export`: its first line cannot be parsed",
                 ));
             }
@@ -377,9 +377,9 @@ impl Checker {
     }
 
     /// Finishes the check after the last line.
-    pub fn end(mut self) -> Result<Checked, RestoreError> {
+    pub fn end(mut self) -> Result<Checked, Failure> {
         let Some(begin) = self.begin.take() else {
-            return Err(RestoreError::usage("the file is empty: `cinnabar audit export` writes at least two lines"));
+            return Err(Failure::usage("the file is empty: `cinnabar audit export` writes at least two lines"));
         };
 
         self.report_broken_entry(None);

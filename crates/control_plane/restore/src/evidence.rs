@@ -1,0 +1,154 @@
+//! Judges the replicas that edges have sent: which of them count, and whether they continue the restored state.
+//!
+//! A replica has no chain hash for the restored position. So two states count as forked only if their records
+//! contradict each other. A fork that leaves no such trace is taken for one history.
+
+use anyhow::Result;
+use feed::{Anchor, SignedReplica, VerifyError};
+use state::{Keyspace, Propagated, State, TypedKey};
+use types::{NodeId, UnixMillis};
+
+use crate::names::list_keys;
+
+/// A verified replica, with its records in memory.
+#[derive(Clone)]
+pub struct Witnessed {
+    /// The node that has sent it.
+    pub sender: NodeId,
+    pub replica: SignedReplica,
+}
+
+impl Witnessed {
+    /// Checks that the replica's signer descends from the signers of `restored`, or from a generation that the recovery
+    /// key has signed. Drops a checkpoint that does not.
+    pub fn verify(restored: &State, sender: NodeId, mut replica: SignedReplica) -> Result<Self> {
+        let missing = || anyhow::anyhow!("the restored state is empty");
+        let cluster = restored.settings()?.ok_or_else(missing)?.cluster;
+        let records = replica.state.read_all().collect::<Result<Vec<_>, _>>()?;
+        replica.state = Propagated::from_records(replica.state.head(), records);
+
+        let state = &replica.state;
+        let anchor = if state.generation() == restored.generation()
+            && state.first_signer_set()? == restored.first_signer_set()?
+        {
+            Anchor::from_signer_set(cluster, &restored.first_signer_set()?.ok_or_else(missing)?)
+        } else {
+            feed::anchor_by_recovery_key(state, cluster, restored.recovery()?.ok_or_else(missing)?.signing_key)?
+        };
+        let anchor = Some(Anchor { recovery: restored.recovery()?.map(|record| record.signing_key), ..anchor });
+        feed::verify_signed(state, cluster, anchor, "replica", &replica.signed)?;
+
+        let verify =
+            |signed| -> Result<_, VerifyError> { feed::verify_signed(state, cluster, anchor, "checkpoint", &signed) };
+        replica.checkpoint =
+            replica.checkpoint.filter(|signed| signed.statement.cluster == cluster && verify(*signed).is_ok());
+        Ok(Self { sender, replica })
+    }
+
+    pub(crate) const fn state(&self) -> &Propagated {
+        &self.replica.state
+    }
+
+    /// The log time at which the replica was still current.
+    pub fn time(&self) -> Option<UnixMillis> {
+        self.replica.checkpoint.map(|signed| signed.statement.time)
+    }
+
+    fn is_discredited_by(&self, other: &Propagated) -> bool {
+        is_revoked(other, self.replica.signed.signer) || is_revoked(other, self.sender)
+    }
+}
+
+pub(crate) fn is_revoked(state: &Propagated, node: NodeId) -> bool {
+    state.node(node).is_ok_and(|record| record.is_some_and(|record| record.revoked.is_some()))
+}
+
+/// The replicas that count, oldest first, and the pairs of senders whose replicas cannot both be true.
+pub(crate) struct Judgement<'a> {
+    pub(crate) credible: Vec<&'a Witnessed>,
+    pub(crate) conflicts: Vec<(NodeId, NodeId, &'static str)>,
+}
+
+/// `known` is the newest state from the backups.
+pub(crate) fn judge<'a>(known: &State, replicas: &[&'a Witnessed]) -> Result<Judgement<'a>> {
+    let mut candidates: Vec<_> = replicas.iter().copied().filter(|one| !one.is_discredited_by(known)).collect();
+    candidates.sort_by_key(|one| (one.state().position(), one.time()));
+
+    // Look for conflicts first. A stolen key could otherwise discredit the replica that shows its revocation.
+    let mut conflicts = Vec::new();
+    for (index, newer) in candidates.iter().enumerate() {
+        for older in &candidates[..index] {
+            let conflict = match (older.is_discredited_by(newer.state()), newer.is_discredited_by(older.state())) {
+                (true, true) => Some("each shows the other's signer as revoked"),
+                (false, false) => find_fork(older.state(), older.time(), newer.state())?,
+                _ if has_other_signers(older.state(), newer.state())? => Some("they have different signers"),
+                _ => None,
+            };
+            conflicts.extend(conflict.map(|conflict| (older.sender, newer.sender, conflict)));
+        }
+    }
+
+    let is_credible = |one: &&Witnessed| candidates.iter().all(|other| !one.is_discredited_by(other.state()));
+    Ok(Judgement { credible: candidates.iter().copied().filter(is_credible).collect(), conflicts })
+}
+
+/// Says why `newer` does not continue `older`, which has the lower position and was current at `time`.
+pub(crate) fn find_fork(
+    older: &Propagated,
+    time: Option<UnixMillis>,
+    newer: &Propagated,
+) -> Result<Option<&'static str>> {
+    if newer.is_lost(older.position()) {
+        return Ok(Some("a restore has discarded some of the older one's changes"));
+    }
+    if older.position() == newer.position() {
+        return Ok((older.chain_hash() != newer.chain_hash()).then_some("they differ at the same position"));
+    }
+    if has_other_signers(older, newer)? {
+        return Ok(Some("they have different signers"));
+    }
+
+    for key in list_keys(older, Keyspace::Node) {
+        if let TypedKey::Node { node } = key
+            && let Some((old, new)) = older.node(node)?.zip(newer.node(node)?)
+            && (old.revoked.is_some() && new.revoked.is_none() || old.name != new.name)
+        {
+            return Ok(Some("they disagree about a node"));
+        }
+    }
+
+    // After a reset of log time, times say nothing about order.
+    let time = time.filter(|_| older.time_reset() == newer.time_reset()).unwrap_or_default();
+    for key in list_keys(newer, Keyspace::ConsumerToken) {
+        if let TypedKey::ConsumerToken { hash } = key
+            && older.consumer_by_token(hash)?.is_none()
+            && newer.consumer_by_token(hash)?.is_some_and(|token| token.created < time)
+        {
+            return Ok(Some("a revoked token is valid again"));
+        }
+    }
+
+    for key in list_keys(newer, Keyspace::Secret) {
+        let stored = key.encode();
+        let is_same =
+            older.get(&stored).map(state::Content::as_bytes) == newer.get(&stored).map(state::Content::as_bytes);
+        if !is_same
+            && let TypedKey::Secret { store, secret } = key
+            && let Some(stamp) = newer.secret(store, secret)?.and_then(|record| record.extras.changed)
+            && stamp.revision <= older.position().revision
+            && older
+                .secret(store, secret)?
+                .is_none_or(|old| old.stamp().revision != stamp.revision || old.stamp().time < stamp.time)
+        {
+            return Ok(Some("they have different changes under one revision"));
+        }
+    }
+    Ok(None)
+}
+
+fn has_other_signers(one: &Propagated, other: &Propagated) -> Result<bool> {
+    let Some((own, theirs)) = one.signer_set()?.zip(other.signer_set()?) else { return Ok(true) };
+    let version = own.version.min(theirs.version);
+    let is_discarded = one.is_lost(other.position()) || other.is_lost(one.position());
+    Ok(!is_discarded && one.signer_set_by_version(version)? != other.signer_set_by_version(version)?)
+}
