@@ -105,7 +105,7 @@ async fn confirm_access(
     if !request.confirm_access {
         return Err(Failure::with_kind(
             ErrorKind::Precondition,
-            "this control node is not on hold, so it has nothing to take over",
+            "this control node is not on hold: it has taken over already, or was never restored",
         ));
     }
     if !is_dry_run {

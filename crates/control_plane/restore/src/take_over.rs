@@ -95,8 +95,9 @@ pub struct Plan {
 /// Whether a node's name says that it shares a machine with a control node of `state`. `init` and `join` name them so.
 pub fn is_beside_control_node(state: &Propagated, node: NodeId) -> bool {
     let Ok(Some(own)) = state.node(node) else { return false };
+    let host = types::host_of_node(own.name.as_str());
     let is_beside = |(_, other): (NodeId, NodeRecord)| {
-        other.is_active_control() && types::host_of_node(other.name.as_str()) == types::host_of_node(own.name.as_str())
+        other.is_active_control() && [other.name.as_str(), types::host_of_node(other.name.as_str())].contains(&host)
     };
     own.role != NodeRole::Control && state.each_node().flatten().any(is_beside)
 }
@@ -128,7 +129,7 @@ pub fn plan(situation: &Situation<'_>, choices: &Choices) -> Result<Plan> {
         planner
             .withdrawals
             .narrow_reach(&mut planner.state, later, |store, _| later.reach_of_store(store).map(Some))?;
-        planner.report_later_changes(later)?;
+        planner.discard_later_changes(later)?;
     }
 
     // What the edges have.
@@ -241,13 +242,14 @@ impl<'a> Planner<'a> {
         let known_until = seen_until.filter(|_| fork.is_some()).unwrap_or(UnixMillis::new(u64::MAX));
         self.withdrawals.compare_replica(&hold.restored, replica, known_until)?;
         self.withdrawals.narrow_reach(&mut self.state, replica, |store, _| replica.infer_reach(store, known))?;
-        self.report_later_changes(replica)
+        self.discard_later_changes(replica)
     }
 
-    /// Names what a later state has changed, and the restored one will undo.
-    fn report_later_changes(&mut self, later: &Propagated) -> Result<()> {
+    /// Names what a later state has changed and the restored one will undo, and stops the rollouts.
+    fn discard_later_changes(&mut self, later: &Propagated) -> Result<()> {
         let restored = &self.situation.hold.restored;
         self.report.lost = list_additions(restored, later)?;
+        self.withdrawals.stop_rollouts(restored, later)?;
 
         let deleted = list_deletions(restored, later)?;
         let mut notes =
@@ -259,6 +261,13 @@ impl<'a> Planner<'a> {
                     "{} was rotated later, so its restored password may be revoked: rotate it again at once",
                     Names(restored).secret(store, secret)?
                 ));
+            }
+        }
+        for found in later.each_node() {
+            let (node, record) = found?;
+            if record.role != NodeRole::Control && record.revoked.is_none() && restored.node(node)?.is_none() {
+                let name = record.name;
+                notes.push(format!("{name} joined later, so it keeps serving the discarded values: stop or rejoin it"));
             }
         }
         notes.retain(|note| !self.report.notes.contains(note));

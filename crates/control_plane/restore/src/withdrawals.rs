@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use state::{
-    AppEdit, CommandBody, Keyspace, Propagated, SecretEdit, State, TypedKey, Withdrawal,
+    AppEdit, CommandBody, Keyspace, Propagated, RolloutAction, SecretEdit, State, TypedKey, Withdrawal,
     limits::PAGE_MAX,
     record::{NodeRecord, NodeRole, RuleResult, StoreReachRecord},
 };
@@ -223,6 +223,26 @@ impl Withdrawals {
             if !later.grants.contains(grant) || ends_sooner(later.expiry_of(grant), own.expiry_of(grant)) {
                 self.descriptions.insert(format!("role {} of {}{home}", grant.role.name(), member.name));
                 self.commands.push(CommandBody::RevokeRole { member: member.clone(), grant: grant.clone() });
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps the rollouts of `state` from promoting values that were dropped or held back later.
+    pub(crate) fn stop_rollouts(&mut self, state: &State, later: &Propagated) -> Result<()> {
+        for (account, rollout) in state.list_running_rollouts() {
+            let Some(own) = state.rollout(account, rollout)? else { continue };
+            let mut is_dropped = true;
+            for &(secret, version) in &own.secrets {
+                is_dropped &= later.staged(secret)?.is_none_or(|staged| staged.rollout != rollout)
+                    && later.secret(own.store, secret)?.is_none_or(|record| record.current != version);
+            }
+
+            if is_dropped || !own.is_paused {
+                let action = if is_dropped { RolloutAction::Abort } else { RolloutAction::Pause };
+                let command =
+                    CommandBody::SteerRollout { account, store: own.store, rollout, action, note: String::new() };
+                self.add(format!("the progress of the rollout {rollout}"), command);
             }
         }
         Ok(())

@@ -163,8 +163,8 @@ async fn rehearsal_at_a_former_voters_address_misleads_nobody() {
         let found = fleet.reader("edge-1").get_at("DB", position).await.unwrap();
         assert_eq!((&found.value[..], position_of(&found).generation), (round.as_bytes(), Generation::new(1)));
 
-        let refused = try_take_over(&fleet, "control-1", &["--confirm-access", "--without-edges"]).await;
-        assert!(refused.code != 0 && refused.stderr.contains("stop"), "{refused:?}");
+        let rejected = try_take_over(&fleet, "control-1", &["--confirm-access", "--without-edges"]).await;
+        assert!(rejected.code != 0 && rejected.stderr.contains("stop"), "{rejected:?}");
 
         let nodes = ["control-1", "control-2", "control-3", "edge-1"];
         nodes.into_iter().for_each(|node| fleet.kill(node));
@@ -253,6 +253,11 @@ async fn edge_follows_only_the_restored_control_plane() {
     let config = text(&fleet.config("control-1"));
     let new = fleet.operator().create_bound("NEW", b"of the new generation").await;
     fleet.operator().until_live(new).await;
+
+    until("the edge to keep the statement that stops former nodes", async || {
+        if fleet.data("edge-1").join("feed/replacements").exists() { Ok(()) } else { Err(String::new()) }
+    })
+    .await;
 
     // The old control node returns at the same address. It is outdated, not malicious, and the edge tells it so.
     fleet.kill("control-1");

@@ -62,13 +62,16 @@ async fn forked_control_plane_stops_and_continues_with_the_lost_withdrawals() {
     let written = clock.monotonic();
     for edge in ["edge-1", "edge-3"] {
         until_served_fresh(&fleet, edge, b"lost").await;
-        // Without a checkpoint from the lost history, a restore would also withdraw what was bound after the rollback.
         let reader = fleet.reader(edge);
         let read =
             async || reader.get_within("DB", clock.monotonic() - written).await.map_err(|error| error.to_string());
         until("a later checkpoint", read).await;
         fleet.stop(edge).await;
     }
+
+    // A restore also withdraws what was bound within ten seconds of the edges' last checkpoint, and is missing there.
+    let distinct = clock.wall().plus(std::time::Duration::from_secs(10));
+    until("a later time", async || if clock.wall() > distinct { Ok(()) } else { Err(String::new()) }).await;
 
     // Other writes pass the edges' position before one returns.
     restore_disk_image(&mut fleet, CONTROL);

@@ -6,7 +6,7 @@ use tests::{
     process::{Fleet, Server, Tier, until},
     support::{
         fleet::text,
-        restores::restore_node,
+        restores::{restore_on_hold, take_over},
         rollouts::{roll_out, start, until_read, until_rollout},
     },
 };
@@ -22,9 +22,18 @@ async fn until_inspected(fleet: &Fleet, value: &str) {
     .await;
 }
 
-/// The restore learns of the abort from the edge's replica, and pauses every other rollout.
 #[tokio::test(flavor = "multi_thread")]
 async fn rollouts_stay_aborted_or_paused_after_restore() {
+    check_rollouts_after_restore(&["--confirm-access"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rollouts_stay_aborted_or_paused_when_later_values_are_discarded() {
+    check_rollouts_after_restore(&["--confirm-access", "--history", "backup"]).await;
+}
+
+/// The restore learns of the abort from the edge's replica, and pauses every other rollout.
+async fn check_rollouts_after_restore(options: &[&str]) {
     let mut fleet = Fleet::start(1, 1).await;
     let backup = text(&fleet.dir().join("saved.cbsnap"));
     for name in ["DB", "API"] {
@@ -41,13 +50,14 @@ async fn rollouts_stay_aborted_or_paused_after_restore() {
     fleet.cli.ok(&["rollout", "pause", "default/API"]).await;
     fleet.operator().until_live(fleet.operator().create_bound("LATER", b"value").await).await;
 
-    restore_node(&mut fleet, "control-1", &[&backup]).await;
+    restore_on_hold(&mut fleet, "control-1", &[&backup]).await;
+    take_over(&mut fleet, "control-1", options).await;
     let operator = fleet.operator();
-    let (_, position) = operator.set("LATER", b"after").await;
+    let position = operator.create_bound("AFTER", b"value").await;
     assert_eq!(fleet.reader("edge-1").get_at("DB", position).await.unwrap().value, b"old");
 
     let running = fleet.cli.ok(&["rollout", "list"]).await.stdout;
-    assert!(running.contains("API") && !running.contains("DB"), "{running}");
+    assert!(running.lines().all(|line| !line.contains("DB") || line.contains("aborted")), "{running}");
     let other = operator
         .client
         .show_rollout(v1::ShowRolloutRequest { secret: Some(operator.secret("API")), id: None })

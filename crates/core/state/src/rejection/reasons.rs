@@ -401,8 +401,8 @@ reasons! {
     429 NeedsLastingAccess { left: String }: Denied,
         "what this changes cannot expire, but your own access to it does in {left}";
     430 AccessSuspended: Denied,
-        "a restore has suspended operator access, because some may have been revoked after its backup; an \
-         administrator confirms it with `cinnabar cluster take-over --confirm-access`";
+        "a restore has suspended operator access, because some may have been revoked after its backup; review \
+         and confirm it with the restore's token, which is in the restored node's data directory";
 
     // The cluster, its nodes and its signers.
     500 ClusterExists: AlreadyExists, "the cluster is already initialised";
