@@ -2,7 +2,7 @@
 //!
 //! They have the format of a backup. The header describes the state after the file's last command. The record `0x00`
 //! is the log index that the file continues (8 bytes, big-endian). Commands and new scripts follow as
-//! [pieces](crate::pieces).
+//! [pieces].
 //!
 //! **Invariant**: a file changes a state only if the result is the state that its header describes, and a signer of
 //! that state has signed the header. So a forged file, or one from another history, changes nothing.
