@@ -345,6 +345,13 @@ impl Core {
             let reply =
                 self.consensus.propose_within(command, call.time_left(self)).await.map_err(error::not_proposed)?;
 
+            // The reply may be that of an earlier attempt, which had another target. Only the state says which.
+            if call.retried_request_id().is_some() && self.consensus.local_state().position() < reply.position {
+                let message = "the change was applied, but this node is too far behind to describe it: repeat the \
+                               request with the same id";
+                return Err(ApiError::new(ErrorKind::DeadlineExceeded, message));
+            }
+
             // If a first attempt gets back a different store or secret id than it generated, `apply` has replayed the
             // reply to an identical concurrent request. Report a conflict.
             if call.first_try && first_created_id(&reply.body).is_some_and(|created| Some(created) != planned) {

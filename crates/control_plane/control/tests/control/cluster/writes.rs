@@ -11,7 +11,9 @@ use wire::{
 
 use super::{comment, create_secret, holds};
 use crate::{
-    harness::{ACCOUNT, CLUSTER, Cluster, create, item, leader, rejected, secret, set, until, with_store},
+    harness::{
+        ACCOUNT, CLUSTER, Cluster, create, delete, item, leader, rejected, secret, set, until, with_store, write_one,
+    },
     http::Rest,
 };
 
@@ -157,6 +159,42 @@ async fn locked_node_forwards_writes_to_unlocked_node() {
     let message = rejected(at_locked.write_secrets(create(vec![item("B", "b")])).await, ErrorKind::Locked);
     assert!(message.contains("cannot reach an unlocked control node"), "{message}");
     at_locked.change_secret(comment("A", "needs no key")).await.unwrap();
+
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lagging_node_never_describes_a_retry_by_its_stale_state() {
+    let cluster = Cluster::new(3).await;
+    let nodes = cluster.start_three_voters().await;
+    let leader_id = leader(&cluster.client(&[1])).await;
+    let operator = cluster.client(&[leader_id]);
+    with_store(&operator).await;
+    let lagging = leader_id % 3 + 1;
+    let there = cluster.client_without_retries(lagging);
+    create_secret(&there, "REPLACED").await;
+
+    // The lagging node lacks one secret, and has another id for the other.
+    cluster.pause_apply(lagging, true);
+    operator.write_secrets(delete(&["REPLACED"], true)).await.unwrap();
+    let mut sent = Vec::new();
+    for (name, id) in [("NEW", "1"), ("REPLACED", "2")] {
+        create_secret(&operator, name).await;
+        let put = v1::SecretPut { name: name.into(), value: "2".into(), ..Default::default() };
+        let request = v1::WriteSecretsRequest { request_id: id.repeat(32), ..write_one(put) };
+        sent.push((operator.write_secrets(request.clone()).await.unwrap(), request));
+    }
+
+    let retries = sent.iter().map(|(_, request)| there.write_secrets(request.clone()));
+    for result in futures::future::join_all(retries).await {
+        assert!(rejected(result, ErrorKind::DeadlineExceeded).contains("was applied"));
+    }
+    cluster.pause_apply(lagging, false);
+    for (first, request) in sent {
+        assert_eq!(there.write_secrets(request).await.unwrap().secrets, first.secrets);
+    }
 
     for node in nodes {
         node.stop().await;
