@@ -15,7 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use seal::NodeKeyPair;
+use seal::BackupKey;
 use seams::Entropy;
 use sha2::{Digest, Sha256};
 use state::{AuditEntry, Command, Key, Signed, State, Statement as _, statement::BackupStatement};
@@ -24,12 +24,14 @@ use types::{Hash, LogIndex, UnixMillis};
 use crate::{
     BackupError, BackupReader, Draft, Header, Identity, Origin, Sign,
     pieces::{self, COMMAND, Joiner, SCRIPT},
-    unwrap_backup_key,
     verify::{authenticate, decrypt_records, ensure_matches},
     write::Content,
 };
 
 const AFTER: [u8; 1] = [0];
+
+/// Gets the headers of the files in the order of the log.
+type UnwrapKey<'a> = dyn FnMut(&Header) -> Result<BackupKey, BackupError> + 'a;
 
 /// Consecutive commands of the Raft log.
 #[derive(Clone, Default)]
@@ -73,9 +75,9 @@ fn open_reader(path: &Path) -> Result<BackupReader<BufReader<File>>, BackupError
 }
 
 impl LogFile {
-    fn read(path: &Path, key: &NodeKeyPair) -> Result<Self, BackupError> {
+    fn read(path: &Path, unwrap_key: &mut UnwrapKey<'_>) -> Result<Self, BackupError> {
         let mut reader = open_reader(path)?;
-        let (_, key) = unwrap_backup_key(reader.header(), key)?;
+        let key = unwrap_key(reader.header())?;
         let mut after = Vec::new();
         let mut commands = Joiner::default();
         let mut scripts = Joiner::default();
@@ -132,7 +134,12 @@ pub struct Replayed {
 }
 
 /// Applies the files that continue `state`, up to the time `until`. `paths` may include files of other clusters.
-pub fn replay_log(state: State, paths: &[PathBuf], key: &NodeKeyPair, until: Option<UnixMillis>) -> Replayed {
+pub fn replay_log(
+    state: State,
+    paths: &[PathBuf],
+    unwrap_key: &mut UnwrapKey<'_>,
+    until: Option<UnixMillis>,
+) -> Replayed {
     let cluster = state.settings().ok().flatten().map(|settings| settings.cluster);
     let mut unusable = Vec::new();
     let mut later = Vec::new();
@@ -163,7 +170,7 @@ pub fn replay_log(state: State, paths: &[PathBuf], key: &NodeKeyPair, until: Opt
         seen: HashMap::new(),
     };
     for (.., path) in &later {
-        if let Err(error) = LogFile::read(path, key).and_then(|file| replayed.add(path, file, until)) {
+        if let Err(error) = LogFile::read(path, unwrap_key).and_then(|file| replayed.add(path, file, until)) {
             replayed.unusable.push(((*path).clone(), error));
         }
         if replayed.has_reached_time || replayed.fork.is_some() {

@@ -115,7 +115,8 @@ fn replay(request: &Request<'_>, saved: &Saved, log: &[PathBuf], until: Option<U
     let file = BufReader::new(File::open(&saved.path)?);
     let opened = backup::open(file, key, request.origin).with_context(|| saved.path.display().to_string())?;
 
-    let mut replayed = backup::replay_log(opened.state, log, key, until);
+    let mut replayed =
+        backup::replay_log(opened.state, log, &mut |header| Ok(backup::unwrap_backup_key(header, key)?.1), until);
     if let Some(fork) = &replayed.fork {
         bail!("the history has forked: {} contradicts the log files before it. {CHOICE}", fork.display());
     }

@@ -3,12 +3,17 @@
 //! A replica has no chain hash for the restored position. So two states count as forked only if their records
 //! contradict each other. A fork that leaves no such trace is taken for one history.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use feed::{Anchor, SignedReplica, VerifyError};
 use state::{Keyspace, Propagated, State, TypedKey};
 use types::{NodeId, UnixMillis};
 
 use crate::names::list_keys;
+
+/// The log counts as complete if it ends at most this long before the edges do.
+pub(crate) const LOG_LAG_MAX: Duration = Duration::from_secs(10);
 
 /// A verified replica, with its records in memory.
 #[derive(Clone)]
@@ -54,7 +59,13 @@ impl Witnessed {
         self.replica.checkpoint.map(|signed| signed.statement.time)
     }
 
-    fn is_discredited_by(&self, other: &Propagated) -> bool {
+    /// The latest time of a change that the replica may have seen, which can be after its last checkpoint.
+    pub(crate) fn seen_until(&self) -> Result<UnixMillis> {
+        let Some(checkpoint) = self.time() else { return Ok(UnixMillis::new(u64::MAX)) };
+        Ok(self.state().list_record_times()?.pop_last().unwrap_or_default().max(checkpoint).plus(LOG_LAG_MAX))
+    }
+
+    pub(crate) fn is_discredited_by(&self, other: &Propagated) -> bool {
         is_revoked(other, self.replica.signed.signer) || is_revoked(other, self.sender)
     }
 }

@@ -11,9 +11,9 @@ use state::{
     AccessItem, AuditEntry, Command, CommandBody, EnvelopeHolder, FEATURE_LEVEL_MIN, GenerationPlan, Key, Keyspace,
     NewNode, Principal, RESTORE_REVISION_GAP, RejectionKind, SignedGeneration, State, TypedKey, Write,
     limits::PAGE_MAX,
-    record::{EnvelopeRecord, KekEpochRecord, KekState, MemberKey, NodeRole, OperatorTokenRecord},
+    record::{EnvelopeRecord, KekEpochRecord, KekState, MemberKey, NodeRecord, NodeRole, OperatorTokenRecord},
 };
-use types::{ClusterId, KekEpoch, KeyDomain, LogIndex, Position, Revision, UnixMillis};
+use types::{ClusterId, KekEpoch, KeyDomain, LogIndex, NodeId, Position, Revision, UnixMillis};
 
 use crate::withdrawals::{Withdrawals, hold_domain};
 
@@ -54,6 +54,11 @@ pub(crate) fn find_cluster(state: &State) -> Result<ClusterId> {
     Ok(state.settings()?.context("the state contains no cluster")?.cluster)
 }
 
+pub(crate) fn describe_node(id: NodeId, record: NodeRecord) -> NewNode {
+    let NodeRecord { name, role, public_key, envelope_key, labels, address, feature_level, .. } = record;
+    NewNode { id, name, role, public_key, envelope_key, labels, address, feature_level }
+}
+
 pub(crate) fn list_open_epochs(state: &State) -> Result<Vec<KekEpochRecord>> {
     let mut epochs =
         state::read_all_pages(|after| state.all_kek_epochs(after, PAGE_MAX)).collect::<Result<Vec<_>, _>>()?;
@@ -89,13 +94,21 @@ impl Unsigned {
             }
         }
 
+        let mut nodes = vec![inputs.node.clone()];
+        for (&node, record) in &withdrawals.later_nodes {
+            if state.node_even_former(node)?.is_none() {
+                nodes.push(describe_node(node, record.clone()));
+                remove.push(node);
+            }
+        }
+
         let plan = GenerationPlan {
             time: inputs.now,
             above: Revision::new(inputs.highest.revision.get().saturating_add(RESTORE_REVISION_GAP)),
             supersedes: inputs.highest.generation,
             signers: vec![MemberKey { node: inputs.node.id, key: inputs.signing_key }],
             threshold: 1,
-            nodes: vec![inputs.node],
+            nodes,
             remove,
             writes,
         };
@@ -264,7 +277,7 @@ impl Wrapper<'_> {
         Ok(())
     }
 
-    fn add_epoch(&mut self, domain: &KeyDomain, number: u32, edges: &[(types::NodeId, NodePublicKey)]) -> Result<()> {
+    fn add_epoch(&mut self, domain: &KeyDomain, number: u32, edges: &[(NodeId, NodePublicKey)]) -> Result<()> {
         let kek = Kek::generate(&OsEntropy);
         let mut epoch = KekEpochRecord {
             domain: domain.clone(),

@@ -24,7 +24,7 @@ use feed::SignedReplica;
 use runtime::{RealDisk, config::IDENTITY_DIR};
 use seams::Disk;
 use serde::{Deserialize, Serialize};
-use state::{AuditEntry, State};
+use state::{AuditEntry, Propagated, State};
 use types::{NodeId, TokenId, UnixMillis};
 
 use crate::{Witnessed, generation::find_cluster};
@@ -115,6 +115,11 @@ impl Hold {
         write_json(&dir.join("terms"), terms)
     }
 
+    /// A hold without files, which is enough to plan a take-over of one history.
+    pub fn in_memory(restored: State, later: Option<State>) -> Self {
+        Self { data: PathBuf::new(), terms: Terms::default(), restored, later }
+    }
+
     /// Completes a take-over, if there was one. Returns `None` unless the node is still on hold.
     pub fn open(data: &Path) -> Result<Option<Self>> {
         let dir = data.join("hold");
@@ -139,6 +144,28 @@ impl Hold {
     /// The newest state in the backups.
     pub fn newest(&self) -> &State {
         self.later.as_ref().unwrap_or(&self.restored)
+    }
+
+    /// The time up to which the backups have the history of a replica that has forked from them: that of its last record
+    /// with an entry in their audit log. Whatever is older than that log counts as common.
+    pub(crate) fn find_fork_time(&self, replica: &Propagated) -> Result<UnixMillis> {
+        let times = replica.list_record_times()?;
+        let log = crate::stopped::open_audit_log(&self.data.join("hold"))?;
+        let (mut next, end) = log.bounds();
+
+        let mut found = None;
+        loop {
+            let entries = log.read(next..end, 1 << 20)?;
+            let Some((last, _)) = entries.last() else { break };
+            next = last + 1;
+            for (_, stored) in &entries {
+                let time = AuditEntry::decode(stored)?.time;
+                if found.is_none() || times.contains(&time) {
+                    found = Some(time);
+                }
+            }
+        }
+        Ok(found.unwrap_or(self.newest().last_time()))
     }
 
     fn locate_replica(&self, sender: NodeId) -> PathBuf {

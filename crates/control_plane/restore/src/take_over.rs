@@ -18,15 +18,13 @@ use types::{Hash, KekEpoch, KeyDomain, NodeId, Position, UnixMillis};
 use crate::{
     Witnessed,
     additions::{list_additions, list_deletions},
-    evidence::{self, find_fork, is_revoked},
+    evidence::{self, LOG_LAG_MAX, find_fork, is_revoked},
     generation::{self, Inputs, Unsigned, find_cluster},
     hold::{FormerNode, Hold, Next, Voucher},
     names::{Names, list_keys},
     withdrawals::Withdrawals,
 };
 
-/// The log counts as complete if it ends at most this long before the edges do.
-const LOG_LAG_MAX: Duration = Duration::from_secs(10);
 /// After the take-over, the restore's token lasts long enough to create a permanent one.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(86_400);
 /// The value of `--history` that prefers the restored state to every replica.
@@ -102,6 +100,13 @@ pub fn is_beside_control_node(state: &Propagated, node: NodeId) -> bool {
     own.role != NodeRole::Control && state.each_node().flatten().any(is_beside)
 }
 
+/// The replicas that count, oldest first.
+struct Replicas<'a> {
+    continuing: Vec<&'a Witnessed>,
+    /// Those of the histories that the operator has given up.
+    forked: Vec<&'a Witnessed>,
+}
+
 struct Planner<'a> {
     situation: &'a Situation<'a>,
     choices: &'a Choices,
@@ -133,11 +138,16 @@ pub fn plan(situation: &Situation<'_>, choices: &Choices) -> Result<Plan> {
     }
 
     // What the edges have.
-    let replicas = planner.choose_replicas()?;
-    if let Some(newest) = replicas.last() {
+    let Replicas { continuing, forked } = planner.choose_replicas()?;
+    if let Some(newest) = continuing.last() {
         planner.use_replica(newest)?;
     }
+    for other in &forked {
+        planner.repeat_withdrawals(other.state(), other.seen_until()?)?;
+    }
+    let replicas = [forked, continuing].concat();
 
+    planner.add_audited_revocations()?;
     planner.decide_nodes()?;
     planner.decide_access(&replicas)?;
     planner.check_scripts()?;
@@ -145,8 +155,10 @@ pub fn plan(situation: &Situation<'_>, choices: &Choices) -> Result<Plan> {
 }
 
 impl<'a> Planner<'a> {
+    /// Call this again after a replica has added nodes and tokens.
     fn add_audited_revocations(&mut self) -> Result<()> {
-        let Hold { restored, terms, .. } = self.situation.hold;
+        let terms = &self.situation.hold.terms;
+        let restored = &self.state;
         for node in &terms.revoked_nodes {
             self.withdrawals.revoke_node(restored, *node)?;
         }
@@ -178,8 +190,7 @@ impl<'a> Planner<'a> {
             && !Self::is_named(&self.choices.keep, state, node)
     }
 
-    /// Returns the replicas that count, oldest first.
-    fn choose_replicas(&mut self) -> Result<Vec<&'a Witnessed>> {
+    fn choose_replicas(&mut self) -> Result<Replicas<'a>> {
         let Situation { hold, replicas, .. } = self.situation;
         let history = std::slice::from_ref(&self.choices.history);
         let is_trusted = |one: &&Witnessed| {
@@ -187,14 +198,33 @@ impl<'a> Planner<'a> {
                 && !Self::is_named(&self.choices.revoke, one.state(), one.sender)
                 && !self.is_suspect(one.state(), one.sender)
         };
-        let mut trusted: Vec<_> = replicas.iter().filter(is_trusted).collect();
+        let trusted: Vec<_> = replicas.iter().filter(is_trusted).collect();
+        let judgement = evidence::judge(hold.newest(), &trusted)?;
 
-        if !matches!(self.choices.history.as_str(), "" | BACKUP_HISTORY) {
-            trusted.retain(|one| Self::is_named(history, one.state(), one.sender));
-            ensure!(!trusted.is_empty(), "--history: this node has no usable replica from {}", self.choices.history);
+        if self.choices.history == BACKUP_HISTORY {
+            let mut forked = judgement.credible;
+            let continuing = Vec::from_iter(forked.pop());
+            forked.retain(|one| judgement.conflicts.iter().any(|(older, ..)| *older == one.sender));
+            return Ok(Replicas { continuing, forked });
+        }
+        if !self.choices.history.is_empty() {
+            let is_chosen = |one: &&&Witnessed| {
+                Self::is_named(history, one.state(), one.sender) && !one.is_discredited_by(hold.newest())
+            };
+            let chosen = *trusted
+                .iter()
+                .find(is_chosen)
+                .with_context(|| format!("--history: this node has no usable replica from {}", self.choices.history))?;
+            let mut forked = trusted;
+            forked.retain(|one| !one.is_discredited_by(hold.newest()) && !one.is_discredited_by(chosen.state()));
+            forked.retain(|one| {
+                let is_pair = |pair: [NodeId; 2]| pair.contains(&one.sender) && pair.contains(&chosen.sender);
+                let conflicts = judgement.conflicts.iter().any(|&(older, newer, _)| is_pair([older, newer]));
+                one.sender != chosen.sender && (conflicts || one.state().position() > chosen.state().position())
+            });
+            return Ok(Replicas { continuing: vec![chosen], forked });
         }
 
-        let judgement = evidence::judge(hold.newest(), &trusted)?;
         for (one, other, conflict) in judgement.conflicts {
             let name = |node| trusted.iter().find(|own| own.sender == node).map(|own| Names(own.state()).node(node));
             let (Some(one), Some(other)) = (name(one).transpose()?, name(other).transpose()?) else { continue };
@@ -202,7 +232,7 @@ impl<'a> Planner<'a> {
                 "the replicas of {one} and {other} conflict, because {conflict}: choose one with --history NODE"
             ));
         }
-        Ok(judgement.credible)
+        Ok(Replicas { continuing: judgement.credible, forked: Vec::new() })
     }
 
     /// Fills the gap from the replica if possible. Otherwise takes only its withdrawals.
@@ -230,25 +260,37 @@ impl<'a> Planner<'a> {
         } else if takes_values && self.fill_gap(witnessed)? {
             self.report.source = Some((name, replica.position()));
             if fork.is_some() {
-                self.report.lost = list_additions(replica, known)?;
-                self.report.notes.push("the other history's revocations are not repeated".to_owned());
+                self.report.lost.extend(list_additions(replica, known)?);
+                self.repeat_withdrawals(known, hold.find_fork_time(replica)?)?;
             }
             return Ok(());
         }
 
         // A replica that is ahead has seen everything in the restored state. One on another history has not.
-        // It may have seen changes after its last checkpoint.
-        let seen_until = witnessed.time().map(|time| time.plus(LOG_LAG_MAX));
-        let known_until = seen_until.filter(|_| fork.is_some()).unwrap_or(UnixMillis::new(u64::MAX));
+        let known_until = if fork.is_some() { witnessed.seen_until()? } else { UnixMillis::new(u64::MAX) };
         self.withdrawals.compare_replica(&hold.restored, replica, known_until)?;
+        self.withdrawals.compare_keys(&hold.restored, replica)?;
         self.withdrawals.narrow_reach(&mut self.state, replica, |store, _| replica.infer_reach(store, known))?;
         self.discard_later_changes(replica)
+    }
+
+    /// Withdraws what a history that is given up has withdrawn. It had everything that was created up to `known_until`.
+    fn repeat_withdrawals(&mut self, other: &Propagated, known_until: UnixMillis) -> Result<()> {
+        let known = self.situation.hold.newest();
+        self.withdrawals.compare_replica(&self.state, other, known_until)?;
+        self.withdrawals.narrow_reach(&mut self.state, other, |store, _| other.infer_reach(store, known))?;
+        self.withdrawals.revoke_later_nodes(&self.state, other)
     }
 
     /// Names what a later state has changed and the restored one will undo, and stops the rollouts.
     fn discard_later_changes(&mut self, later: &Propagated) -> Result<()> {
         let restored = &self.situation.hold.restored;
         self.report.lost = list_additions(restored, later)?;
+        self.report.lost.push(format!(
+            "every other change after {} that withdrew no access, such as settings, limits and new roles",
+            runtime::date(restored.last_time().get())
+        ));
+        self.withdrawals.revoke_later_nodes(restored, later)?;
         self.withdrawals.stop_rollouts(restored, later)?;
 
         let deleted = list_deletions(restored, later)?;
@@ -261,13 +303,6 @@ impl<'a> Planner<'a> {
                     "{} was rotated later, so its restored password may be revoked: rotate it again at once",
                     Names(restored).secret(store, secret)?
                 ));
-            }
-        }
-        for found in later.each_node() {
-            let (node, record) = found?;
-            if record.role != NodeRole::Control && record.revoked.is_none() && restored.node(node)?.is_none() {
-                let name = record.name;
-                notes.push(format!("{name} joined later, so it keeps serving the discarded values: stop or rejoin it"));
             }
         }
         notes.retain(|note| !self.report.notes.contains(note));
@@ -384,7 +419,11 @@ impl<'a> Planner<'a> {
             // A stolen key can forge the end of the log, and leave out its own revocation.
             let has_lost_signer =
                 known.control_nodes().is_ok_and(|nodes| nodes.iter().any(|(node, _)| is_revoked(one.state(), *node)));
-            !has_lost_signer && one.time().is_some_and(|time| time.since(known.last_time()) <= LOG_LAG_MAX)
+            let has_later_withdrawal = one.state().position() > known.position()
+                && one.state().last_operator_withdrawal().ok() != known.last_operator_withdrawal().ok();
+            !has_lost_signer
+                && !has_later_withdrawal
+                && one.time().is_some_and(|time| time.since(known.last_time()) <= LOG_LAG_MAX)
         };
         let is_complete = !hold.terms.is_incomplete
             && !replicas.is_empty()
@@ -497,6 +536,11 @@ pub struct Prepared {
 }
 
 impl Plan {
+    /// The state that the new generation continues, before the withdrawals.
+    pub const fn state(&self) -> &State {
+        &self.state
+    }
+
     fn find_envelope(
         situation: &Situation<'_>,
         rewrapped: &Envelopes,
@@ -528,9 +572,7 @@ impl Plan {
         let cluster = find_cluster(held)?;
         let now = situation.now.max(self.state.last_time().plus(Duration::from_millis(1)));
 
-        let NodeRecord { name, role, public_key, envelope_key, labels, address, feature_level, .. } =
-            held.node(id)?.context("the node is not registered")?;
-        let node = NewNode { id, name, role, public_key, envelope_key, labels, address, feature_level };
+        let node = generation::describe_node(id, held.node(id)?.context("the node is not registered")?);
         let signing_key =
             *held.signer_set()?.as_ref().and_then(|set| set.key_of(id)).context("the node is no signer")?;
         let token = held.operator_by_token(hold.token())?.context("the restore's token was revoked")?;

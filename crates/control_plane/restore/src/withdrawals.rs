@@ -22,6 +22,8 @@ const HOLD_DOMAIN: &str = "restore-hold";
 pub(crate) struct Withdrawals {
     /// The edges and relays to revoke. They get no new keys.
     pub(crate) nodes: BTreeSet<NodeId>,
+    /// The edges and relays that only a discarded history has. They stop serving it once they are known and revoked.
+    pub(crate) later_nodes: BTreeMap<NodeId, NodeRecord>,
     /// The later records of the nodes that have replaced their keys.
     pub(crate) new_keys: BTreeMap<NodeId, NodeRecord>,
     /// Keep the scopes that the newest source has given to single secrets before it narrowed their store.
@@ -48,6 +50,35 @@ impl Withdrawals {
         Ok(())
     }
 
+    pub(crate) fn revoke_later_nodes(&mut self, state: &State, later: &Propagated) -> Result<()> {
+        for found in later.each_node() {
+            let (node, record) = found?;
+            if record.role == NodeRole::Control || state.node_even_former(node)?.is_some() {
+                continue;
+            }
+            if record.revoked.is_none() {
+                self.descriptions.insert(format!("node {}, which joined later: rejoin it", record.name));
+            }
+            self.later_nodes.insert(node, record);
+        }
+        Ok(())
+    }
+
+    /// Finds the nodes that have replaced their keys. `later` must have their newer keys.
+    pub(crate) fn compare_keys(&mut self, state: &State, later: &Propagated) -> Result<()> {
+        for found in state.each_node() {
+            let (node, own) = found?;
+            if let Some(later) = later.node(node)?
+                && (own.role != NodeRole::Control && own.revoked.is_none())
+                && (later.revoked.is_none() && later.name == own.name && later.public_key != own.public_key)
+            {
+                self.descriptions.insert(format!("the former keys of {}", own.name));
+                self.new_keys.insert(node, later);
+            }
+        }
+        Ok(())
+    }
+
     /// Compares the records for edges. `later` had everything that was created up to `known_until`.
     pub(crate) fn compare_replica(&mut self, state: &State, later: &Propagated, known_until: UnixMillis) -> Result<()> {
         self.pins.clear();
@@ -62,12 +93,6 @@ impl Withdrawals {
             let (node, own) = found?;
             match later.node(node)? {
                 Some(later) if later.revoked.is_some() || later.name != own.name => self.revoke_node(state, node)?,
-                Some(later)
-                    if later.public_key != own.public_key && own.role != NodeRole::Control && own.revoked.is_none() =>
-                {
-                    self.descriptions.insert(format!("the former keys of {}", own.name));
-                    self.new_keys.insert(node, later);
-                }
                 None if own.created <= known_until => self.revoke_node(state, node)?,
                 _ => {}
             }
@@ -152,6 +177,7 @@ impl Withdrawals {
     /// Compares all records. `later` must descend from `state`, so that whatever it lacks was withdrawn.
     pub(crate) fn compare_state(&mut self, state: &State, later: &State) -> Result<()> {
         self.compare_replica(state, later, UnixMillis::new(u64::MAX))?;
+        self.compare_keys(state, later)?;
         self.compare_deleted_secrets(state, later)?;
 
         for (key, _) in state.records().filter(|(key, _)| !key.is_propagated()) {

@@ -268,6 +268,7 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
         revokes |= issuers::has_replaced_rule(view, &command.body)?;
         if revokes {
             read_grants::remove_revoked_tokens(view)?;
+            recovery_copies::mark_operator_withdrawal(view)?;
         }
         ownership::record_creator(view, identity.operator(), &command.body)?;
         Ok((body, view.change_set()?))

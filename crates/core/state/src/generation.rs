@@ -248,7 +248,7 @@ pub struct GenerationPlan {
     pub supersedes: Generation,
     /// Nodes to register.
     pub nodes: Vec<NewNode>,
-    /// Nodes to remove. They are marked as revoked, and their envelopes are deleted.
+    /// Nodes to remove, which may be among `nodes`. They are marked as revoked, and their envelopes are deleted.
     pub remove: Vec<NodeId>,
     /// The first signers: control nodes, sorted by id. The previous signer set does not have to sign for them.
     pub signers: Vec<MemberKey>,
@@ -489,13 +489,6 @@ fn collect_nodes(
     time: UnixMillis,
 ) -> Result<BTreeMap<NodeId, NodeRecord>, GenerationError> {
     let mut nodes = BTreeMap::new();
-    for node in &plan.remove {
-        let Some(record) = restored.node(*node)? else {
-            return Err(GenerationError::Nodes(format!("node {node}, which is to be removed, is not registered")));
-        };
-        nodes.insert(*node, NodeRecord { revoked: record.revoked.or(Some(time)), ..record });
-    }
-
     for new in &plan.nodes {
         if restored.node_even_former(new.id)?.is_some() || nodes.insert(new.id, new.to_record(time)).is_some() {
             return Err(GenerationError::Nodes(format!(
@@ -503,6 +496,13 @@ fn collect_nodes(
                 new.id
             )));
         }
+    }
+
+    for node in &plan.remove {
+        let Some(record) = nodes.remove(node).or(restored.node(*node)?) else {
+            return Err(GenerationError::Nodes(format!("node {node}, which is to be removed, is not registered")));
+        };
+        nodes.insert(*node, NodeRecord { revoked: record.revoked.or(Some(time)), ..record });
     }
 
     for signer in &plan.signers {

@@ -285,6 +285,10 @@ impl Edge {
         lock(&self.running).as_ref()?.relay.clone()
     }
 
+    pub(super) fn read_replica(&self) -> Option<feed::SignedReplica> {
+        lock(&self.running).as_ref()?.host.handoff.read_replica()
+    }
+
     pub(super) fn knows_revocation(&self) -> bool {
         lock(&self.running).as_ref().is_some_and(|running| running.host.knows_revocation.load(Ordering::Relaxed))
     }

@@ -9,8 +9,8 @@ use std::{
 use seal::{DekName, DekWrap, Kek, KekName, KeyRing, MintedDek, ValueContext, commitment};
 use seams::sim::SimEntropy;
 use state::{
-    NewDek, Rewrap, SealedInput,
-    record::{DekRecord, WrappedDek},
+    EnvelopeHolder, NewDek, Rewrap, SealedInput,
+    record::{DekRecord, EnvelopeRecord, WrappedDek},
 };
 use types::{AccountId, KekEpoch, KeyDomain, SecretId, SecretName, StoreId, ValueId};
 
@@ -23,6 +23,11 @@ pub(super) const STORE: StoreId = StoreId::from_bytes([0x0f; 16]);
 
 pub(super) fn domain() -> KeyDomain {
     KeyDomain::global()
+}
+
+/// A placeholder. A take-over needs an envelope for the recovery key of each KEK.
+pub(super) fn wrap_for_recovery() -> Vec<(EnvelopeHolder, EnvelopeRecord)> {
+    vec![(EnvelopeHolder::Recovery, EnvelopeRecord { bytes: vec![0x4e; 8] })]
 }
 
 /// The key ring, and the account's data keys.

@@ -9,7 +9,7 @@
 //! oracle checks what clients observed (`oracle`). Fault injection then stops, and the cluster must recover. Finally it
 //! must commit under one fault that lasts (`liveness`). Each run's history is hashed.
 //!
-//! Besides the rules in `oracle`, `failed_disks`, `liveness` and `rollouts`, a run checks that:
+//! Besides the rules in `oracle`, `disasters`, `failed_disks`, `liveness` and `rollouts`, a run checks that:
 //! - A former leader never restarts in an earlier term, unless it has lost data.
 //! - A voter that has lost data repairs itself, and no other voter reports a loss or a divergence.
 //! - Voters that have applied the same entries hold the same records and change sets.
@@ -24,8 +24,8 @@
 //! 2. The oracle is an external observer. Its inputs are what clients and readers saw, what voters applied, and which
 //!    positions voters consider durable on each edge.
 //!
-//! **Not simulated**: TLS, sockets and sled have separate tests. `edge` tests KEK unwrapping, and `feed` tests disaster
-//! recovery into a new generation.
+//! **Not simulated**: TLS, sockets and sled have separate tests. `edge` tests KEK unwrapping. A take-over is only
+//! planned, and `feed` tests how edges follow a new generation.
 //!
 //! **Simplified**: all nodes share one key ring, envelopes are placeholders, and the operator proposes rotation steps
 //! on the leader's behalf. End-to-end tests cover real envelopes, keepers and the leader's background jobs. Syncing a
@@ -34,6 +34,7 @@
 
 mod alerts;
 mod clock;
+mod disasters;
 mod disk;
 mod edge;
 mod failed_disks;
@@ -364,7 +365,12 @@ impl Simulation {
                 self.check_no_false_data_fault();
             }
         };
-        futures::future::select(pin!(lanes), pin!(watch)).await;
+        let disasters = async {
+            if self.plan.focus.is_none() && self.plan.broken == Broken::Nothing {
+                self.plan_take_overs(seed).await;
+            }
+        };
+        futures::future::select(pin!(lanes), pin!(futures::future::join(watch, disasters))).await;
     }
 
     fn begin_lie(&self, relay: NodeId, lie: Lie, seed: u64) {

@@ -13,13 +13,13 @@ use seams::Entropy;
 use state::{
     CommandBody, Grant, GrantScope, InitCluster, NewNode, NewSignerSet, RejectionKind, Role,
     limits::Quota,
-    record::{AuthorityRecord, MemberKey, NodeRole, SettingsRecord, SignerSetRecord},
+    record::{AuthorityRecord, MemberKey, NodeRole, RecoveryRecord, SettingsRecord, SignerSetRecord},
 };
 use types::{NodeId, StoreId, TokenId};
 
 use super::{
     Simulation,
-    keys::{ACCOUNT, STORE, domain},
+    keys::{ACCOUNT, STORE, domain, wrap_for_recovery},
     load::{Client, Expect, TOKEN},
     oracle::{Intent, WriteOutcome},
     rotation::{self, replace_data_key},
@@ -81,10 +81,10 @@ pub(super) async fn bootstrap_cluster(sim: &Simulation, client: &Client, offline
         operator: "tester".parse().expect("a name"),
         domain: domain(),
         commitment: client.shared.keys.commitment,
-        envelopes: Vec::new(),
+        envelopes: wrap_for_recovery(),
         nodes: control.chain(edges).collect(),
         authority: AuthorityRecord { certificate: vec![0xca; 8], envelopes: Vec::new() },
-        recovery: None,
+        recovery: Some(RecoveryRecord { signing_key: [0x4e; 32], envelope_key: vec![0x4e; 32], first_set: Vec::new() }),
     };
     client.commit(CommandBody::InitCluster(Box::new(init))).await;
 

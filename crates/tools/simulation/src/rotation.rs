@@ -14,7 +14,7 @@ use types::{Comment, SecretId, SecretName, ValueId};
 
 use super::{
     Simulation,
-    keys::{ACCOUNT, STORE, domain},
+    keys::{ACCOUNT, STORE, domain, wrap_for_recovery},
     load::{Client, Expect},
     oracle::Intent,
 };
@@ -51,7 +51,7 @@ pub(super) async fn rotate_and_reseal(sim: &Simulation, operator: &Client) {
     let old = keys.epoch();
     let (new, commitment) = keys.create_next_epoch();
     let step = |epoch, step| CommandBody::KekEpoch { domain: domain(), epoch, step };
-    leader.commit(step(new, KekStep::Announce { commitment, envelopes: Vec::new() })).await;
+    leader.commit(step(new, KekStep::Announce { commitment, envelopes: wrap_for_recovery() })).await;
     leader.commit(step(new, KekStep::Activate)).await;
     replace_data_key(operator, true).await;
 

@@ -55,6 +55,7 @@ fn heavy_same_seed_produces_same_history() {
         "the seed has no tree"
     );
     assert!(first.count("KEKs rotated") > 0 && first.count("reseals") > 0, "no keys were rotated");
+    assert!(first.count("take-overs that fill a gap") > 0, "no take-over was planned");
 }
 
 #[test]

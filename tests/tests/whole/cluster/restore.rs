@@ -182,7 +182,7 @@ async fn going_back_in_time_keeps_revocations_and_reports_lost_positions() {
     let operator = fleet.operator();
     let kept = operator.create_bound("DB", b"good").await;
     let (token, _) = operator.consumer_token().await;
-    let time = note_time().await;
+    let time = note_time(&fleet).await;
     run(&fleet, &format!("consumer token revoke worker/web {token}")).await;
     let (_, lost) = operator.set("DB", b"planted").await;
     operator.until_live(lost).await;
@@ -203,8 +203,14 @@ async fn going_back_in_time_keeps_revocations_and_reports_lost_positions() {
     assert_eq!(reader.get_at("DB", lost).await.unwrap_err().error.reason, reason::POSITION_LOST);
 }
 
-/// Returns a time after all earlier changes, and before all later ones.
-async fn note_time() -> String {
+/// Returns a time after the first backup and all earlier changes, and before all later ones.
+async fn note_time(fleet: &Fleet) -> String {
+    until("the first backup", async || {
+        let mut files = fs::read_dir(fleet.data("control-1").join("backups")).into_iter().flatten().flatten();
+        files.find(|file| file.path().extension().is_some_and(|own| own == "cbsnap")).ok_or(String::new())
+    })
+    .await;
+
     let clock = RealClock::new();
     let time = clock.wall();
     until("a later time", async || if clock.wall() > time { Ok(()) } else { Err(String::new()) }).await;
@@ -219,7 +225,7 @@ async fn undoing_a_mistake_changes_values_and_leaves_access_alone() {
     operator.set("DB", b"good").await;
     let created = fleet.cli.pipe(b"KEY=good", &["app", "create", "shop", "--from", "-"]).await;
     assert_eq!(created.code, 0, "{created:?}");
-    let time = note_time().await;
+    let time = note_time(&fleet).await;
 
     operator.set("DB", b"mistake").await;
     write(&fleet, "set", "shop/KEY", "mistake").await;

@@ -151,10 +151,7 @@ async fn production_guide_builds_ha_cluster_within_13_commands() {
     }
 
     let inherited = fixture.read("three/control.toml");
-    assert!(
-        ["every = \"1h\"", "keep = 2160", "three/backups", "[dashboard]"].iter().all(|text| inherited.contains(text)),
-        "{inherited}"
-    );
+    assert!(["three/backups", "[dashboard]"].iter().all(|text| inherited.contains(text)), "{inherited}");
 
     // The cluster survives the loss of its first node.
     fixture.stop("one");

@@ -13,9 +13,10 @@ pub fn rewrap_keys(recovery: &RecoveryKey, mut locked: v1::LockedBackupKeys) -> 
     let node = NodeId::new(locked.node_id);
     let public = NodePublicKey::decode(&locked.node_key)?;
 
-    for v1::WrappedBackupKey { domain, epoch, envelope } in &mut locked.keys {
+    for v1::WrappedBackupKey { domain, epoch, envelope, log_id } in &mut locked.keys {
         *envelope = if domain.is_empty() {
-            let backup = types::from_hex(&locked.backup_id).context("the node sent an invalid backup id")?;
+            let id = if log_id.is_empty() { &locked.backup_id } else { &*log_id };
+            let backup = types::from_hex(id).context("the node sent an invalid backup id")?;
             let key = seal::open_backup_key(cluster, backup, Recipient::Recovery, recovery.opening(), envelope);
             seal::seal_backup_key(&OsEntropy, cluster, backup, node, &public, &key.context(WRONG_KEY)?)?.into()
         } else {

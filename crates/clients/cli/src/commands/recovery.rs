@@ -74,13 +74,13 @@ fn build_request(session: &Session, arguments: &BackupRecover) -> Result<v1::Rec
     })
 }
 
-/// Sends the request with the keys that the node asks for: first the file's, and then the KEKs in it.
+/// Sends the request with the keys that the node asks for: first the backup's, then those of its log, and then the KEKs.
 async fn send(
     client: &Client,
     request: &mut v1::RecoverSecretsRequest,
     unlock: Option<&UnlockKeys<'_>>,
 ) -> Result<v1::RecoverSecretsReply, Failure> {
-    for _ in 0..3 {
+    for _ in 0..4 {
         let mut reply = client.recover_secrets(request.clone()).await?;
         request.file.clone_from(&reply.file);
         let Some(locked) = reply.locked_keys.take() else { return Ok(reply) };

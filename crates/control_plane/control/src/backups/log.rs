@@ -171,7 +171,7 @@ pub(super) fn start_job(core: &Arc<Core>, config: &ControlConfig) {
     });
 }
 
-/// Copies the last changes at once, because the node stops or someone copies the directory.
+/// Copies the last changes at once, because the node stops or someone reads the directory.
 pub(crate) async fn flush(core: &Core) {
     let Some(writer) = core.backups.log.get().and_then(Weak::upgrade) else { return };
     let copying = run_blocking(move || writer.lock().copy_commands());

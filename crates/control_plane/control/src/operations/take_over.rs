@@ -120,6 +120,7 @@ fn ask_for_keys(core: &Core, locked: Envelopes) -> v1::LockedBackupKeys {
         domain: domain.to_string(),
         epoch: epoch.get(),
         envelope: envelope.into(),
+        ..Default::default()
     });
     v1::LockedBackupKeys {
         cluster_id: core.cluster.to_string(),

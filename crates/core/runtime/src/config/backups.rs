@@ -27,17 +27,17 @@ pub struct BackupsConfig {
     pub keep: u32,
 }
 
-const FOLDER: &str = "/var/backups/cinnabar";
+const DEFAULT_DIR: &str = "/var/backups/cinnabar";
 
-/// The default number of backups to keep: two weeks of daily backups.
-const KEEP: u32 = 14;
+/// The default number of backups to keep: 90 days of hourly backups.
+const KEEP: u32 = 2160;
 /// The shortest allowed backup interval. Below it, a node would write backups continuously.
 const INTERVAL_MIN_MS: u128 = 1000;
 const INTERVAL_MAX_MS: u128 = 366 * 86_400_000;
 
 impl Default for BackupsConfig {
     fn default() -> Self {
-        Self { folder: FOLDER.into(), every: DurationOrNever::after(Duration::from_secs(86_400)), keep: KEEP }
+        Self { folder: DEFAULT_DIR.into(), every: DurationOrNever::after(Duration::from_hours(1)), keep: KEEP }
     }
 }
 
@@ -45,7 +45,7 @@ impl BackupsConfig {
     /// The directory that a node with this data directory uses.
     pub fn choose_directory(&self, data: &Path) -> PathBuf {
         let is_usable = || self.folder.is_dir() && crate::check_writable(&self.folder).is_ok();
-        if self.folder != Path::new(FOLDER) || is_usable() { self.folder.clone() } else { data.join("backups") }
+        if self.folder != Path::new(DEFAULT_DIR) || is_usable() { self.folder.clone() } else { data.join("backups") }
     }
 
     pub(super) fn check(&self) -> Result<(), InvalidSetting> {
@@ -71,7 +71,7 @@ mod tests {
             keep,
         };
 
-        assert_eq!(BackupsConfig::default().every.duration(), Some(Duration::from_secs(86_400)));
+        assert_eq!(BackupsConfig::default().every.duration(), Some(Duration::from_hours(1)));
         assert!(config("1h", "/backup", 3).check().is_ok());
         assert_eq!(config("1h", "backup", 3).check().unwrap_err().0, "backups.folder");
         assert_eq!(config("10ms", "/backup", 3).check().unwrap_err().0, "backups.every");

@@ -1,11 +1,11 @@
-//! Gives edges a copy of two facts that only a restore reads, since feature level 12: the recovery key's envelope of
-//! each new KEK, and the place and key domain of each store that appears or moves.
+//! Gives edges a copy of three facts that only a restore reads, since feature level 12: the recovery key's envelope of
+//! each new KEK, the place and key domain of each store that appears or moves, and when operator access was withdrawn.
 //!
 //! What has not changed since the cluster reached that level has no copy. Any backup at that level has it.
 
 use std::collections::BTreeSet;
 
-use types::StoreId;
+use types::{StoreId, UnixMillis};
 
 use super::{Halt, View, keys::domains, places};
 use crate::{
@@ -36,6 +36,16 @@ pub(super) fn update(view: &mut View<'_>) -> Result<(), Halt> {
     stores.into_iter().try_for_each(|store| copy_reach(view, store))
 }
 
+/// Runs after each command that withdraws something. Edges hold none of these records.
+pub(super) fn mark_operator_withdrawal(view: &mut View<'_>) -> Result<(), Halt> {
+    let access = [Keyspace::OperatorToken, Keyspace::Member, Keyspace::ReadGrant, Keyspace::Rule];
+    if !view.list_changed_keys(&access).is_empty() && view.state.supports(Feature::RecoveryCopies)? {
+        let time = view.time;
+        view.put(key::OperatorWithdrawal, &time);
+    }
+    Ok(())
+}
+
 pub(super) fn copy_reach(view: &mut View<'_>, store: StoreId) -> Result<(), Halt> {
     if view.has(key::Store { store }) {
         let reach = StoreReachRecord {
@@ -61,6 +71,10 @@ impl State {
 }
 
 impl Propagated {
+    pub fn last_operator_withdrawal(&self) -> Result<Option<UnixMillis>, RecordError> {
+        self.read(key::OperatorWithdrawal)
+    }
+
     /// Works out a store's reach from this replica and an `earlier` state. Returns `None` if the store may have moved
     /// below feature level 12.
     pub fn infer_reach(&self, store: StoreId, earlier: &State) -> Result<Option<StoreReachRecord>, RecordError> {

@@ -197,6 +197,8 @@ keyspaces! {
     0x38 => RecoveryEnvelope { domain: KeyDomain, epoch: types::KekEpoch }: record::EnvelopeRecord,
     /// Copies of the places and key domains of stores, for a restore.
     0x39 => StoreReach { store: StoreId }: record::StoreReachRecord,
+    /// The time at which an operator's access was last withdrawn, for a restore, one record.
+    0x3a => OperatorWithdrawal: UnixMillis,
     /// Applied index, log time and head of the chain, one record.
     0x80 => Head: record::HeadRecord,
     /// Operator tokens by hash.

@@ -2,7 +2,7 @@
 //!
 //! The control plane turns the result into commands. An edge that missed the restore applies it to what it serves.
 
-use std::ops::ControlFlow;
+use std::{collections::BTreeSet, ops::ControlFlow};
 
 use serde::{Deserialize, Serialize};
 use types::{BindingName, ConsumerName, ConsumerRef, ScopeSet, SecretId, SecretScopes, StoreId, UnixMillis};
@@ -12,7 +12,9 @@ use crate::{
     Content, Keyspace, Prefix, RecordError, RuleRef, TypedKey,
     format::{Stored as _, stored},
     key::{self, RecordKey},
-    record::{BindingRecord, ConsumerTokenRecord, RuleRecord, RuleResult, SecretRecord},
+    record::{
+        BindingRecord, ConsumerTokenRecord, IssuerRecord, NodeRecord, RuleRecord, RuleResult, SecretRecord, StoreRecord,
+    },
 };
 
 /// Each variant also identifies the restored record, so that a later grant of the same name is not affected.
@@ -73,6 +75,28 @@ impl Propagated {
             })?;
         }
         Ok(Withdrawals(found))
+    }
+
+    /// The times of this state's records that a comparison sets against `known_until`.
+    pub fn list_record_times(&self) -> Result<BTreeSet<UnixMillis>, RecordError> {
+        use Keyspace::{Binding, ConsumerToken, Issuer, LookupRule, Node, Secret, Store};
+
+        let mut times = BTreeSet::new();
+        for keyspace in [Binding, ConsumerToken, Issuer, LookupRule, Node, Secret, Store] {
+            let _ = self.visit_records(&Prefix::keyspace(keyspace), None, |key, bytes| {
+                times.insert(match keyspace {
+                    Binding => decode::<BindingRecord>(key, bytes)?.created,
+                    ConsumerToken => decode::<ConsumerTokenRecord>(key, bytes)?.created,
+                    Issuer => decode::<IssuerRecord>(key, bytes)?.modified,
+                    LookupRule => decode::<RuleRecord>(key, bytes)?.created,
+                    Node => decode::<NodeRecord>(key, bytes)?.created,
+                    Store => decode::<StoreRecord>(key, bytes)?.modified,
+                    _ => decode::<SecretRecord>(key, bytes)?.modified,
+                });
+                Ok(ControlFlow::Continue(()))
+            })?;
+        }
+        Ok(times)
     }
 
     /// The name that a consumer of this state has in `later`, or `None` if it was deleted.

@@ -93,6 +93,7 @@ prop_compose! {
                 TypedKey::RecoveryEnvelope { domain: types::KeyDomain::global(), epoch: types::KekEpoch::new(u32::MAX) }
             }
             Keyspace::StoreReach => TypedKey::StoreReach { store },
+            Keyspace::OperatorWithdrawal => TypedKey::OperatorWithdrawal,
             Keyspace::Suspension => TypedKey::Suspension,
             Keyspace::StorePlace => TypedKey::StorePlace { store },
             Keyspace::LostDomains => TypedKey::LostDomains { node: NodeId::new(large) },

@@ -247,7 +247,8 @@ async fn restore_to_an_earlier_time_keeps_revocations() {
         let plan = fixture.restore_own_backups(&yesterday).await;
         assert_lists(&plan, "withdrawn", &[&leaked, "ann", "HIDDEN"]);
         if round == 1 {
-            assert_lists(&plan, "LOST", &["new node new"]);
+            assert_lists(&plan, "withdrawn", &["node new"]);
+            fixture.until_runs(6, "get shop DB --edge ~/new/edge.sock --token-file ~/kept", "revoked").await;
         }
         fixture.until_token_reads("one", "kept", Some("one")).await;
         fixture.until_token_reads("one", "leaked", None).await;
@@ -487,7 +488,7 @@ async fn voters_share_a_directory_and_spare_another_clusters_files() {
     for machine in ["one", "two"] {
         let path = format!("{machine}/control.toml");
         let config = fixture.read(&path).replace(&format!("{machine}/backups"), "shared");
-        fs::write(fixture.at(&path), config.replace("\"1h\"", "\"1s\"").replace("keep = 2160", "keep = 1")).unwrap();
+        fs::write(fixture.at(&path), config.replace("[backups]", "[backups]\nevery = \"1s\"\nkeep = 1")).unwrap();
         fixture.start(machine);
     }
 
@@ -529,4 +530,36 @@ async fn repeated_restore_from_an_old_copy_keeps_what_an_edge_has_withdrawn() {
         fixture.until_token_reads("one", "kept", Some("one")).await;
         fixture.until_token_reads("one", "leaked", None).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_of_a_time_before_the_restore_can_be_recovered() {
+    let mut fixture = Fixture::with_cluster().await;
+    fixture.run(0, "app create shop --from ~/.env").await;
+    fixture.create_token("kept").await;
+    let before = fixture.mark_time().await;
+    fixture.run(0, "secret set shop/DB").await;
+    fixture.until_saved("one/backups").await;
+
+    fixture.stop("one");
+    fs::rename(fixture.at("one/backups"), fixture.at("copy")).unwrap();
+    fixture.restore_on_hold("~/copy").await;
+    fixture.take_over("--keep one-edge --confirm-access").await;
+    fixture.until_token_reads("one", "kept", Some("two")).await;
+
+    fixture.until_saved("one/backups").await;
+    fixture.copy("copy", "one/backups/old");
+    assert!(fixture.try_run(&format!("backup recover --all {before} --yes")).await.stderr.contains("--recovery-key"));
+    fixture.run(0, &format!("backup recover --all {before} --yes {KEY}")).await;
+    fixture.until_token_reads("one", "kept", Some("one")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn operator_who_was_revoked_just_after_the_backup_is_suspended() {
+    let mut fixture = Fixture::with_cluster().await;
+    fixture.run_all(&["app create shop --from ~/.env", "token create leaver --grant admin@default"]).await;
+    fixture.run_all(&["backup save ~/last", "token revoke leaver", "secret set shop/DB --wait"]).await;
+
+    fixture.restore_on_hold("~/last").await;
+    assert_lists(&fixture.take_over("--keep one-edge").await, "operator access", &["suspended"]);
 }

@@ -17,6 +17,8 @@ async fn fork_history(fixture: &mut Fixture) -> String {
 
     fixture.start("one");
     fixture.run_all(&["secret set shop/DB", &format!("consumer token revoke shop {lost}")]).await;
+    fixture.create_token("added").await;
+    fixture.until_token_reads("one", "added", Some("two")).await;
     fixture.until_token_reads("one", "lost", None).await;
     fixture.stop("one");
 
@@ -25,7 +27,13 @@ async fn fork_history(fixture: &mut Fixture) -> String {
     fs::remove_dir_all(fixture.at("one/control")).unwrap();
     fixture.copy("image", "one/control");
     fixture.start("one");
-    fixture.run_all(&[&format!("consumer token revoke shop {later}"), "secret create shop/OTHER"]).await;
+    fixture
+        .run_all(&[
+            &format!("consumer token revoke shop {later}"),
+            "secret create shop/OTHER",
+            "secret create shop/MORE",
+        ])
+        .await;
 
     fs::rename(fixture.at("edge.toml"), fixture.at("one/edge.toml")).unwrap();
     fixture.start("one");
@@ -46,6 +54,7 @@ async fn take_over_with(history: &str) -> (Fixture, String) {
     fixture.run(0, "cluster take-over --config ~/one/control.toml --confirm-access").await;
     fixture.run(0, "secret create shop/AFTER --wait").await;
     fixture.until_token_reads("one", "lost", None).await;
+    fixture.until_token_reads("one", "later", None).await;
     (fixture, plan)
 }
 
@@ -53,13 +62,12 @@ async fn take_over_with(history: &str) -> (Fixture, String) {
 async fn control_nodes_history_keeps_the_revocations_of_both() {
     let (fixture, _) = take_over_with("backup").await;
     fixture.until_token_reads("one", "kept", Some("one")).await;
-    fixture.until_token_reads("one", "later", None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edges_history_names_what_the_other_one_loses() {
+async fn edges_history_keeps_its_own_tokens_and_the_revocations_of_both() {
     let (fixture, plan) = take_over_with("one-edge").await;
     fixture.until_token_reads("one", "kept", Some("two")).await;
     assert_lists(&plan, "LOST", &["shop/OTHER"]);
-    assert_lists(&plan, "to check", &["revocations are not repeated"]);
+    fixture.until_token_reads("one", "added", Some("two")).await;
 }

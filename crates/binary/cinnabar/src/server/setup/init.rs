@@ -137,7 +137,7 @@ impl<'a> Init<'a> {
     ) -> Result<Self, Failure> {
         let name = machine.arguments.name.as_deref();
         let advertise = machine.arguments.advertise.as_deref().unwrap_or_default();
-        let shared = "backups = { every = '1h', keep = 2160 }\ndashboard = {}".parse().map_err(failed)?;
+        let shared = "dashboard = {}".parse().map_err(failed)?;
         let draft = settings::draft_control(machine, name, advertise, shared)?;
         let control: ControlConfig = files.control.decide(draft, stage.has_cluster())?;
 

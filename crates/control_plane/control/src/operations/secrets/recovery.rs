@@ -44,6 +44,7 @@ async fn recover(
     call.count_change(&core)?;
     let busy = "this node has reached its limit of concurrent backups: try again later";
     let permit = acquire_permit(&core.saves, busy, Duration::from_secs(1))?;
+    crate::backups::log::flush(&core).await;
 
     let is_dry_run = message.dry_run;
     let principal = caller.principal();

@@ -3,12 +3,12 @@
 use std::{
     collections::BTreeSet,
     fs::File,
-    path::{Component, Path},
+    path::{Component, Path, PathBuf},
     sync::Arc,
 };
 
 use backup::{BackupError, BackupReader, Header, Origin};
-use seal::{KeyRing, Plaintext, Recipient};
+use seal::{BackupKey, KeyRing, Plaintext, Recipient};
 use state::{
     EnvelopeHolder, Keyspace, Prefix, State, TypedKey,
     record::{Place, SecretRecord, StoreRecord, ValueRecord, VersionEntry},
@@ -40,18 +40,34 @@ pub(super) fn choose_file(core: &Core, message: &v1::RecoverSecretsRequest) -> R
         return Ok(message.file.clone());
     }
 
-    let files = Directory::new(core.backups.dir.clone(), core.cluster, core.node).list_backups(core.clock.wall());
-    let chosen = files.iter().filter(|file| file.time.get() <= message.at_ms).max_by_key(|file| file.progress());
-    chosen.map(|file| file.name.format()).ok_or_else(|| {
-        let oldest = files.iter().map(|file| file.time.get()).min().map(runtime::date_in_millis);
+    let mut files = Vec::new();
+    for (name, mut directory) in list_directories(core) {
+        files.extend(directory.list_backups(core.clock.wall()).into_iter().map(|file| (name.clone(), file)));
+    }
+    let chosen =
+        files.iter().filter(|(_, file)| file.time.get() <= message.at_ms).max_by_key(|(_, file)| file.progress());
+    chosen.map(|(dir, file)| dir.join(file.name.format()).display().to_string()).ok_or_else(|| {
+        let oldest = files.iter().map(|(_, file)| file.time.get()).min().map(runtime::date_in_millis);
         let oldest = oldest.map(|time| format!(", and its oldest is from {time}")).unwrap_or_default();
         describe_missing(core, &format!("no backup up to that time{oldest}"))
     })
 }
 
+/// The backup directory and its subdirectories, each with its relative path.
+fn list_directories(core: &Core) -> Vec<(PathBuf, Directory)> {
+    let top = &core.backups.dir;
+    let entries = std::fs::read_dir(top).into_iter().flatten().flatten();
+    let below = entries.filter(|entry| entry.path().is_dir()).map(|entry| PathBuf::from(entry.file_name()));
+    let open = |name: PathBuf| {
+        let directory = Directory::new(top.join(&name), core.cluster, core.node);
+        (name, directory)
+    };
+    below.chain([PathBuf::new()]).map(open).collect()
+}
+
 fn describe_missing(core: &Core, what: &str) -> ApiError {
     let dir = core.backups.dir.display();
-    let advice = "Copy a backup into a subdirectory of it, and name that file";
+    let advice = "Copy the backups into a subdirectory of it";
     ApiError::new(ErrorKind::NotFound, format!("{dir} on {} has {what}. {advice}", core.name))
 }
 
@@ -106,22 +122,19 @@ impl Source {
         }
         let reader =
             File::open(path).map_err(BackupError::io("open")).and_then(BackupReader::open).map_err(reject_file)?;
-        let mut header = reader.header().clone();
+        let header = reader.header().clone();
         if header.cluster != core.cluster {
             return Err(ApiError::new(ErrorKind::Precondition, "that is a backup of another cluster"));
         }
 
-        let sent = message.keys.iter().find(|key| key.domain.is_empty());
-        header.envelopes.extend(sent.map(|key| (Recipient::Node(core.node), key.envelope.to_vec())));
-        let Ok(unwrapped) = backup::unwrap_backup_key(&header, &core.enrolment.envelope_key()) else {
-            let envelopes = header.envelopes.iter().filter(|(recipient, _)| *recipient == Recipient::Recovery);
-            let keys = envelopes
-                .map(|(_, bytes)| v1::WrappedBackupKey { envelope: bytes.clone().into(), ..Default::default() });
-            return Ok(ask_for_keys(core, &header, keys.collect()));
+        let Ok(unwrapped) = unwrap_file_key(core, &header, "", message) else {
+            return Ok(ask_for_keys(core, &header, list_file_keys(&header, "")));
         };
-
         let opened = backup::open_with(reader, unwrapped, &list_origins(core, live)?).map_err(reject_file)?;
-        let (state, unreached) = replay_log(core, opened.state, message.at_ms);
+        let (state, unreached) = match replay_log(core, opened.state, message) {
+            Ok(replayed) => replayed,
+            Err(locked) => return Ok(ask_for_keys(core, &header, locked)),
+        };
         let lacks = |what: &str| {
             let time = runtime::date(state.last_time().get());
             ApiError::new(ErrorKind::NotFound, format!("the backup from {time} has no such {what}: try another time"))
@@ -208,7 +221,12 @@ impl Source {
 
             if !is_open && !core.ring.has_epoch(domain, epoch.n) {
                 let envelope = stored(EnvelopeHolder::Recovery)?.unwrap_or_default();
-                locked.push(v1::WrappedBackupKey { domain: domain.to_string(), epoch: epoch.n.get(), envelope });
+                locked.push(v1::WrappedBackupKey {
+                    domain: domain.to_string(),
+                    epoch: epoch.n.get(),
+                    envelope,
+                    ..Default::default()
+                });
             }
         }
         Ok(locked)
@@ -240,16 +258,61 @@ fn list_origins(core: &Core, live: &State) -> Result<Vec<Origin>, ApiError> {
     Ok(recovery.into_iter().chain(first.map(Origin::Signers)).collect())
 }
 
-/// Brings a backup's state forward to the time `at_ms`, unless that is 0. Also returns that time if the log ends sooner.
-fn replay_log(core: &Core, state: State, at_ms: u64) -> (State, Option<UnixMillis>) {
-    if at_ms == 0 {
-        return (state, None);
+/// `log_id` is empty for the backup itself.
+fn unwrap_file_key(
+    core: &Core,
+    header: &Header,
+    log_id: &str,
+    message: &v1::RecoverSecretsRequest,
+) -> Result<(Recipient, BackupKey), BackupError> {
+    let mut header = header.clone();
+    let sent = message.keys.iter().find(|key| key.domain.is_empty() && key.log_id == log_id);
+    header.envelopes.extend(sent.map(|key| (Recipient::Node(core.node), key.envelope.to_vec())));
+    backup::unwrap_backup_key(&header, &core.enrolment.envelope_key())
+}
+
+fn list_file_keys(header: &Header, log_id: &str) -> Vec<v1::WrappedBackupKey> {
+    let envelopes = header.envelopes.iter().filter(|(recipient, _)| *recipient == Recipient::Recovery);
+    let wrap = |(_, bytes): &(_, Vec<u8>)| v1::WrappedBackupKey {
+        envelope: bytes.clone().into(),
+        log_id: log_id.to_owned(),
+        ..Default::default()
+    };
+    envelopes.map(wrap).collect()
+}
+
+/// Brings a backup's state forward to the requested time, if there is one. Also returns that time if the log ends sooner.
+/// Fails with the keys of the log files that only the recovery key opens.
+fn replay_log(
+    core: &Core,
+    state: State,
+    message: &v1::RecoverSecretsRequest,
+) -> Result<(State, Option<UnixMillis>), Vec<v1::WrappedBackupKey>> {
+    if message.at_ms == 0 {
+        return Ok((state, None));
     }
-    let at = UnixMillis::new(at_ms);
-    let directory = Directory::new(core.backups.dir.clone(), core.cluster, core.node);
-    let paths: Vec<_> = directory.list_log_files().iter().map(|file| directory.locate_log_file(file)).collect();
-    let replayed = backup::replay_log(state, &paths, &core.enrolment.envelope_key(), Some(at));
-    (replayed.state, (!replayed.has_reached_time).then_some(at))
+    let at = UnixMillis::new(message.at_ms);
+    let mut paths = Vec::new();
+    for (_, directory) in list_directories(core) {
+        paths.extend(directory.list_log_files().iter().map(|file| directory.locate_log_file(file)));
+    }
+
+    let mut locked = Vec::new();
+    let mut is_needed = true;
+    let mut unwrap_key = |header: &Header| {
+        let id = types::to_hex(&header.id);
+        let unwrapped = unwrap_file_key(core, header, &id, message);
+        if is_needed && unwrapped.is_err() {
+            locked.extend(list_file_keys(header, &id));
+        }
+        is_needed &= header.time <= at;
+        Ok(unwrapped?.1)
+    };
+    let replayed = backup::replay_log(state, &paths, &mut unwrap_key, Some(at));
+    if !replayed.has_reached_time && !locked.is_empty() {
+        return Err(locked);
+    }
+    Ok((replayed.state, (!replayed.has_reached_time).then_some(at)))
 }
 
 /// The stores or secrets under a prefix.
