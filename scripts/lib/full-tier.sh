@@ -8,7 +8,7 @@ all_parts=(failover drills capacity procedures clients ecosystem rotator simulat
 # The heavy tests of each part. `drills` takes all others, so that no new test is left out.
 declare -A filters=(
     [failover]='test(/^cluster::(faults|network|full_disk|stalls|elections)::/)'
-    [capacity]='test(/^cluster::(memory::|tables::|rotation::heavy_rotation_and_reseal_are_invisible)/)'
+    [capacity]='test(/^cluster::(memory::|tables::|restore::heavy_large_cluster|rotation::heavy_rotation_and_reseal_are_invisible)/)'
     [procedures]='test(/^cluster::manual::/)'
     [clients]='((binary(=clients) - test(/^keepers::/)) | (package(tests) & test(/^api::/)))'
     [ecosystem]='(binary(=clients) & test(/^(imports|vault|writers)::/))'

@@ -20,7 +20,7 @@ use tests::{
     support::{
         api::text,
         manual::{find_block, find_commands},
-        restores::restore_node,
+        restores::{restore_node, restore_on_hold},
     },
 };
 
@@ -501,6 +501,24 @@ async fn heavy_password_rotation_causes_no_failed_connections() {
     }
     fixture.assert_no_failed_connection();
     fixture.assert_no_password_is_stored().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_rotator_ignores_a_rehearsal_at_its_first_address() {
+    let mut fixture = Fixture::start("postgres", 3, 1).await;
+    fixture.shorten_overlap().await;
+    let rotator = fixture.spawn("rotator", RUN);
+    fixture.run(&format!("{ROTATE} --wait; {}; cinnabar backup save backup", guide_step("retire"))).await;
+    fixture.run(&format!("{ROTATE} --wait")).await;
+    drop(rotator);
+
+    // The held node knows only an earlier user, so a rotator that believed it would not retire the present one.
+    let backup = fixture.home_path("backup").display().to_string();
+    restore_on_hold(&mut fixture.fleet, "control-1", &[&backup]).await;
+    let _rotator = fixture.spawn("rotator", RUN);
+    fixture.run(&format!("{ROTATE} --wait")).await;
+    fixture.retire_old_users().await;
+    fixture.assert_only_login().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

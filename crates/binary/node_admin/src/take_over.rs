@@ -174,7 +174,10 @@ fn print_plan(out: Output, plan: v1::TakeOverPlan) -> Result<(), Failure> {
         |names: &[String]| if names.is_empty() { "none".to_owned() } else { types::join_first(names, SHOWN_MAX) };
     fields.push(("new keys for", join(&report.key_holders)));
     if !report.silent.is_empty() {
-        fields.push(("silent", format!("{}; they may hold later changes", join(&report.silent))));
+        fields.push((
+            "silent",
+            format!("{}; they may hold later changes, so start them and let them find this node", join(&report.silent)),
+        ));
     }
     let access = if report.suspends_access { "suspended until you confirm it" } else { "stays valid" };
     fields.push(("operator access", access.to_owned()));

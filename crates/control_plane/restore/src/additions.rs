@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use state::{Keyspace, Propagated, TypedKey, record::NodeRole};
+use types::UnixMillis;
 
 use crate::names::{Names, list_keys};
 
@@ -70,13 +71,13 @@ fn describe(earlier: &Propagated, later: &Propagated, key: TypedKey, is_new: boo
     })
 }
 
-/// Names the secrets that `later` has deleted.
-pub(crate) fn list_deletions(earlier: &Propagated, later: &Propagated) -> Result<Vec<String>> {
+/// Names the secrets that `later` has deleted. It had all that were created up to `known_until`.
+pub(crate) fn list_deletions(earlier: &Propagated, later: &Propagated, known_until: UnixMillis) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for key in list_keys(earlier, Keyspace::Secret) {
         if let TypedKey::Secret { store, secret } = key
             && later.secret(store, secret)?.is_none()
-            && earlier.secret(store, secret)?.is_some()
+            && earlier.secret(store, secret)?.is_some_and(|record| record.created <= known_until)
         {
             found.push(Names(earlier).secret(store, secret)?);
         }

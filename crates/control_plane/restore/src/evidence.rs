@@ -1,16 +1,11 @@
 //! Judges the replicas that edges have sent: which of them count, and whether they continue the restored state.
-//!
-//! A replica has no chain hash for the restored position. So two states count as forked only if their records
-//! contradict each other. A fork that leaves no such trace is taken for one history.
 
 use std::time::Duration;
 
 use anyhow::Result;
 use feed::{Anchor, SignedReplica, VerifyError};
-use state::{Keyspace, Propagated, State, TypedKey};
+use state::{Propagated, State};
 use types::{NodeId, UnixMillis};
-
-use crate::names::list_keys;
 
 /// The log counts as complete if it ends at most this long before the edges do.
 pub(crate) const LOG_LAG_MAX: Duration = Duration::from_secs(10);
@@ -65,6 +60,15 @@ impl Witnessed {
         Ok(self.state().list_record_times()?.pop_last().unwrap_or_default().max(checkpoint).plus(LOG_LAG_MAX))
     }
 
+    /// Whether this replica has everything that `other` shows. A replica from a stolen key must not displace the one that
+    /// shows the key's revocation, so both need the same signer.
+    pub fn covers(&self, other: &Self) -> bool {
+        let signer = |one: &Self| (one.state().generation(), one.replica.signed.signer, one.replica.signed.signer_set);
+        signer(self) == signer(other)
+            && (self.state().position(), self.time()) >= (other.state().position(), other.time())
+            && self.state().find_fork(other.state(), other.time()).is_ok_and(|fork| fork.is_none())
+    }
+
     pub(crate) fn is_discredited_by(&self, other: &Propagated) -> bool {
         is_revoked(other, self.replica.signed.signer) || is_revoked(other, self.sender)
     }
@@ -91,8 +95,8 @@ pub(crate) fn judge<'a>(known: &State, replicas: &[&'a Witnessed]) -> Result<Jud
         for older in &candidates[..index] {
             let conflict = match (older.is_discredited_by(newer.state()), newer.is_discredited_by(older.state())) {
                 (true, true) => Some("each shows the other's signer as revoked"),
-                (false, false) => find_fork(older.state(), older.time(), newer.state())?,
-                _ if has_other_signers(older.state(), newer.state())? => Some("they have different signers"),
+                (false, false) => newer.state().find_fork(older.state(), older.time())?,
+                _ if newer.state().has_other_signers(older.state())? => Some("they have different signers"),
                 _ => None,
             };
             conflicts.extend(conflict.map(|conflict| (older.sender, newer.sender, conflict)));
@@ -101,65 +105,4 @@ pub(crate) fn judge<'a>(known: &State, replicas: &[&'a Witnessed]) -> Result<Jud
 
     let is_credible = |one: &&Witnessed| candidates.iter().all(|other| !one.is_discredited_by(other.state()));
     Ok(Judgement { credible: candidates.iter().copied().filter(is_credible).collect(), conflicts })
-}
-
-/// Says why `newer` does not continue `older`, which has the lower position and was current at `time`.
-pub(crate) fn find_fork(
-    older: &Propagated,
-    time: Option<UnixMillis>,
-    newer: &Propagated,
-) -> Result<Option<&'static str>> {
-    if newer.is_lost(older.position()) {
-        return Ok(Some("a restore has discarded some of the older one's changes"));
-    }
-    if older.position() == newer.position() {
-        return Ok((older.chain_hash() != newer.chain_hash()).then_some("they differ at the same position"));
-    }
-    if has_other_signers(older, newer)? {
-        return Ok(Some("they have different signers"));
-    }
-
-    for key in list_keys(older, Keyspace::Node) {
-        if let TypedKey::Node { node } = key
-            && let Some((old, new)) = older.node(node)?.zip(newer.node(node)?)
-            && (old.revoked.is_some() && new.revoked.is_none() || old.name != new.name)
-        {
-            return Ok(Some("they disagree about a node"));
-        }
-    }
-
-    // After a reset of log time, times say nothing about order.
-    let time = time.filter(|_| older.time_reset() == newer.time_reset()).unwrap_or_default();
-    for key in list_keys(newer, Keyspace::ConsumerToken) {
-        if let TypedKey::ConsumerToken { hash } = key
-            && older.consumer_by_token(hash)?.is_none()
-            && newer.consumer_by_token(hash)?.is_some_and(|token| token.created < time)
-        {
-            return Ok(Some("a revoked token is valid again"));
-        }
-    }
-
-    for key in list_keys(newer, Keyspace::Secret) {
-        let stored = key.encode();
-        let is_same =
-            older.get(&stored).map(state::Content::as_bytes) == newer.get(&stored).map(state::Content::as_bytes);
-        if !is_same
-            && let TypedKey::Secret { store, secret } = key
-            && let Some(stamp) = newer.secret(store, secret)?.and_then(|record| record.extras.changed)
-            && stamp.revision <= older.position().revision
-            && older
-                .secret(store, secret)?
-                .is_none_or(|old| old.stamp().revision != stamp.revision || old.stamp().time < stamp.time)
-        {
-            return Ok(Some("they have different changes under one revision"));
-        }
-    }
-    Ok(None)
-}
-
-fn has_other_signers(one: &Propagated, other: &Propagated) -> Result<bool> {
-    let Some((own, theirs)) = one.signer_set()?.zip(other.signer_set()?) else { return Ok(true) };
-    let version = own.version.min(theirs.version);
-    let is_discarded = one.is_lost(other.position()) || other.is_lost(one.position());
-    Ok(!is_discarded && one.signer_set_by_version(version)? != other.signer_set_by_version(version)?)
 }

@@ -228,7 +228,9 @@ fn switch(data: &Path) -> Result<()> {
     }
 
     for source in [hold.join("audit"), next.join("raft"), next.join(FORMER_NODES_FILE), next.join(VOUCHER_FILE)] {
-        if let Some(name) = source.file_name().filter(|_| source.exists()) {
+        if source.exists()
+            && let Some(name) = source.file_name()
+        {
             remove_if_exists(&data.join(name))?;
             fs::rename(&source, data.join(name))?;
             RealDisk.sync_dir(data)?;

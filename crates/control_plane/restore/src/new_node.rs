@@ -182,7 +182,7 @@ impl RestoredNode {
             // A clone must not trust the former CAs.
             Write {
                 key: TypedKey::Trust.encode(),
-                value: newest.trust()?.filter(|_| !is_clone).map(|trust| trust.encode()),
+                value: if is_clone { None } else { newest.trust()?.map(|trust| trust.encode()) },
             },
         ];
         let mut withdrawals = Withdrawals::default();
@@ -191,7 +191,7 @@ impl RestoredNode {
             writes.extend(certified.map(|(key, _)| Write { key, value: None }));
             if let Some(later) = &source.later {
                 withdrawals.compare_state(&source.state, later)?;
-                withdrawals.narrow_reach(&mut state, later, |store, _| later.reach_of_store(store).map(Some))?;
+                withdrawals.narrow_reach_to_state(&mut state, later)?;
             }
         }
 

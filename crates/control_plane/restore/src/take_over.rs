@@ -18,11 +18,11 @@ use types::{Hash, KekEpoch, KeyDomain, NodeId, Position, UnixMillis};
 use crate::{
     Witnessed,
     additions::{list_additions, list_deletions},
-    evidence::{self, LOG_LAG_MAX, find_fork, is_revoked},
+    evidence::{self, LOG_LAG_MAX, is_revoked},
     generation::{self, Inputs, Unsigned, find_cluster},
     hold::{FormerNode, Hold, Next, Voucher},
     names::{Names, list_keys},
-    withdrawals::Withdrawals,
+    withdrawals::{ALWAYS, Withdrawals},
 };
 
 /// After the take-over, the restore's token lasts long enough to create a permanent one.
@@ -84,6 +84,8 @@ pub struct Plan {
     pub report: Report,
     /// The control nodes that the take-over stops, each with the statement for its generation.
     pub former_nodes: Vec<(FormerNode, ReplacementStatement)>,
+    /// The nodes whose replicas were ignored because of who has sent them.
+    pub distrusted: BTreeSet<NodeId>,
     state: State,
     withdrawals: Withdrawals,
     highest: Position,
@@ -91,7 +93,7 @@ pub struct Plan {
 }
 
 /// Whether a node's name says that it shares a machine with a control node of `state`. `init` and `join` name them so.
-pub fn is_beside_control_node(state: &Propagated, node: NodeId) -> bool {
+fn is_beside_control_node(state: &Propagated, node: NodeId) -> bool {
     let Ok(Some(own)) = state.node(node) else { return false };
     let host = types::host_of_node(own.name.as_str());
     let is_beside = |(_, other): (NodeId, NodeRecord)| {
@@ -112,28 +114,28 @@ struct Planner<'a> {
     choices: &'a Choices,
     state: State,
     withdrawals: Withdrawals,
+    distrusted: BTreeSet<NodeId>,
     report: Report,
 }
 
 pub fn plan(situation: &Situation<'_>, choices: &Choices) -> Result<Plan> {
     let Hold { restored, later, terms, .. } = situation.hold;
-    let report = Report {
-        restored: restored.position(),
-        restored_time: restored.last_time(),
-        notes: terms.notes.clone(),
-        ..Report::default()
+    let report = Report { restored: restored.position(), restored_time: restored.last_time(), ..Report::default() };
+    let mut planner = Planner {
+        situation,
+        choices,
+        state: restored.clone(),
+        withdrawals: Withdrawals::default(),
+        distrusted: BTreeSet::new(),
+        report,
     };
-    let mut planner =
-        Planner { situation, choices, state: restored.clone(), withdrawals: Withdrawals::default(), report };
 
     // What the backups and the operator have withdrawn.
     planner.withdrawals.compare_state(restored, situation.held)?;
     planner.add_audited_revocations()?;
     if let Some(later) = later {
         planner.withdrawals.compare_state(restored, later)?;
-        planner
-            .withdrawals
-            .narrow_reach(&mut planner.state, later, |store, _| later.reach_of_store(store).map(Some))?;
+        planner.withdrawals.narrow_reach_to_state(&mut planner.state, later)?;
         planner.discard_later_changes(later)?;
     }
 
@@ -143,14 +145,16 @@ pub fn plan(situation: &Situation<'_>, choices: &Choices) -> Result<Plan> {
         planner.use_replica(newest)?;
     }
     for other in &forked {
-        planner.repeat_withdrawals(other.state(), other.seen_until()?)?;
+        planner.give_up_history(other.state(), other.seen_until()?)?;
     }
     let replicas = [forked, continuing].concat();
 
     planner.add_audited_revocations()?;
     planner.decide_nodes()?;
     planner.decide_access(&replicas)?;
+    planner.stop_rollouts()?;
     planner.check_scripts()?;
+    planner.report.notes.extend(terms.notes.iter().cloned());
     planner.finish(&replicas)
 }
 
@@ -198,8 +202,11 @@ impl<'a> Planner<'a> {
                 && !Self::is_named(&self.choices.revoke, one.state(), one.sender)
                 && !self.is_suspect(one.state(), one.sender)
         };
-        let trusted: Vec<_> = replicas.iter().filter(is_trusted).collect();
+        let (trusted, distrusted): (Vec<_>, Vec<_>) = replicas.iter().partition(is_trusted);
         let judgement = evidence::judge(hold.newest(), &trusted)?;
+
+        let is_revoked_anywhere = |one: &&Witnessed| trusted.iter().any(|other| is_revoked(other.state(), one.sender));
+        self.distrusted = replicas.iter().filter(is_revoked_anywhere).chain(distrusted).map(|one| one.sender).collect();
 
         if self.choices.history == BACKUP_HISTORY {
             let mut forked = judgement.credible;
@@ -211,10 +218,11 @@ impl<'a> Planner<'a> {
             let is_chosen = |one: &&&Witnessed| {
                 Self::is_named(history, one.state(), one.sender) && !one.is_discredited_by(hold.newest())
             };
-            let chosen = *trusted
-                .iter()
-                .find(is_chosen)
-                .with_context(|| format!("--history: this node has no usable replica from {}", self.choices.history))?;
+            let chosen = *trusted.iter().find(is_chosen).with_context(|| {
+                let names = judgement.credible.iter().flat_map(|one| Names(one.state()).node(one.sender));
+                let names: Vec<_> = names.chain([BACKUP_HISTORY.to_owned()]).collect();
+                format!("--history: choose one of {}, which stand for all histories", names.join(", "))
+            })?;
             let mut forked = trusted;
             forked.retain(|one| !one.is_discredited_by(hold.newest()) && !one.is_discredited_by(chosen.state()));
             forked.retain(|one| {
@@ -243,16 +251,19 @@ impl<'a> Planner<'a> {
         let name = Names(replica).node(witnessed.sender)?;
         let is_ahead = replica.position() > known.position();
         let fork = if is_ahead {
-            find_fork(known, Some(known.last_time()), replica)?
+            replica.find_fork(known, Some(known.last_time()))?
         } else {
-            find_fork(replica, witnessed.time(), known)?
+            known.find_fork(replica, witnessed.time())?
         };
         if !is_ahead && fork.is_none() {
             return Ok(());
         }
 
         let takes_values = hold.later.is_none() && self.choices.history != BACKUP_HISTORY;
-        if let Some(fork) = fork.filter(|_| takes_values && self.choices.history.is_empty()) {
+        if takes_values
+            && self.choices.history.is_empty()
+            && let Some(fork) = fork
+        {
             self.report.blockers.push(format!(
                 "the replica of {name} and the restored state conflict, because {fork}: choose one with \
                  `--history {name}` or `--history {BACKUP_HISTORY}`"
@@ -260,29 +271,42 @@ impl<'a> Planner<'a> {
         } else if takes_values && self.fill_gap(witnessed)? {
             self.report.source = Some((name, replica.position()));
             if fork.is_some() {
-                self.report.lost.extend(list_additions(replica, known)?);
-                self.repeat_withdrawals(known, hold.find_fork_time(replica)?)?;
+                self.give_up_history(known, hold.find_fork_time(replica)?)?;
             }
             return Ok(());
         }
 
         // A replica that is ahead has seen everything in the restored state. One on another history has not.
-        let known_until = if fork.is_some() { witnessed.seen_until()? } else { UnixMillis::new(u64::MAX) };
+        let known_until = if fork.is_some() { witnessed.seen_until()? } else { ALWAYS };
         self.withdrawals.compare_replica(&hold.restored, replica, known_until)?;
         self.withdrawals.compare_keys(&hold.restored, replica)?;
-        self.withdrawals.narrow_reach(&mut self.state, replica, |store, _| replica.infer_reach(store, known))?;
+        self.withdrawals.narrow_reach(&mut self.state, replica, known)?;
         self.discard_later_changes(replica)
     }
 
-    /// Withdraws what a history that is given up has withdrawn. It had everything that was created up to `known_until`.
-    fn repeat_withdrawals(&mut self, other: &Propagated, known_until: UnixMillis) -> Result<()> {
+    /// Repeats the withdrawals of another history, which had everything that was created up to `known_until`.
+    fn give_up_history(&mut self, other: &Propagated, known_until: UnixMillis) -> Result<()> {
         let known = self.situation.hold.newest();
+        self.report.lost.extend(list_additions(&self.state, other)?);
         self.withdrawals.compare_replica(&self.state, other, known_until)?;
-        self.withdrawals.narrow_reach(&mut self.state, other, |store, _| other.infer_reach(store, known))?;
-        self.withdrawals.revoke_later_nodes(&self.state, other)
+        self.withdrawals.find_dropped_rollouts(&self.state, other, known_until)?;
+        self.withdrawals.narrow_reach(&mut self.state, other, known)?;
+        self.withdrawals.revoke_later_nodes(&self.state, other)?;
+
+        let deleted = list_deletions(&self.state, other, known_until)?;
+        self.report.notes.extend(deleted.iter().map(|name| describe_return(name)));
+        Ok(())
     }
 
-    /// Names what a later state has changed and the restored one will undo, and stops the rollouts.
+    /// An operator may have paused or aborted any rollout in the missing time.
+    fn stop_rollouts(&mut self) -> Result<()> {
+        for rollout in self.withdrawals.stop_rollouts(&self.state)? {
+            self.report.notes.push(format!("the rollout {rollout} is paused: promote or abort it"));
+        }
+        Ok(())
+    }
+
+    /// Names what a later state has changed and the restored one will undo.
     fn discard_later_changes(&mut self, later: &Propagated) -> Result<()> {
         let restored = &self.situation.hold.restored;
         self.report.lost = list_additions(restored, later)?;
@@ -291,11 +315,10 @@ impl<'a> Planner<'a> {
             runtime::date(restored.last_time().get())
         ));
         self.withdrawals.revoke_later_nodes(restored, later)?;
-        self.withdrawals.stop_rollouts(restored, later)?;
+        self.withdrawals.find_dropped_rollouts(restored, later, ALWAYS)?;
 
-        let deleted = list_deletions(restored, later)?;
         let mut notes =
-            Vec::from_iter(deleted.iter().map(|name| format!("the secret {name} was deleted later, and is back")));
+            Vec::from_iter(list_deletions(restored, later, ALWAYS)?.iter().map(|name| describe_return(name)));
         for (store, secret) in restored.list_rotators() {
             let read = |state: &Propagated| state.secret(store, secret).map(|found| found.map(|own| own.current));
             if read(restored)? != read(later)? {
@@ -333,13 +356,13 @@ impl<'a> Planner<'a> {
         let Self { state, report, withdrawals, .. } = self;
         let names = Names(state);
         report.gained = list_additions(restored, state)?;
-        report
-            .gained
-            .extend(list_deletions(restored, state)?.iter().map(|name| format!("deletion of the secret {name}")));
+        report.gained.extend(
+            list_deletions(restored, state, ALWAYS)?.iter().map(|name| format!("deletion of the secret {name}")),
+        );
 
         // The replica has applied these already. The operator should still see them.
         let mut applied = Withdrawals::default();
-        applied.compare_replica(restored, state, UnixMillis::new(u64::MAX))?;
+        applied.compare_replica(restored, state, ALWAYS)?;
         withdrawals.descriptions.extend(applied.descriptions);
         for command in &mut withdrawals.commands {
             follow_rename(restored, state, command)?;
@@ -347,12 +370,9 @@ impl<'a> Planner<'a> {
 
         report.lost.push(format!(
             "changes after {} that edges do not hold: operator tokens, roles, read grants, login and join rules, \
-             settings, audit entries, and the undelete of secrets",
+             settings, audit entries, the undelete of secrets, and the destruction of deleted ones",
             runtime::date(restored.last_time().get())
         ));
-        for rollout in filled.paused_rollouts {
-            report.notes.push(format!("the rollout {rollout} is paused: promote or abort it"));
-        }
         for (store, secret) in filled.paused_rotators {
             report.notes.push(format!("the rotation of {} is paused: resume it", names.secret(store, secret)?));
         }
@@ -369,7 +389,9 @@ impl<'a> Planner<'a> {
         let mut members = state.each_node().collect::<Result<Vec<_>, _>>()?;
         members.retain(|(_, record)| record.role != NodeRole::Control && record.revoked.is_none());
         for given in keep.iter().chain(revoke) {
-            let is_known = members.iter().any(|(node, _)| Self::is_named(std::slice::from_ref(given), &state, *node));
+            let name = std::slice::from_ref(given);
+            let is_known = members.iter().any(|(node, _)| Self::is_named(name, &state, *node))
+                || self.situation.replicas.iter().any(|one| Self::is_named(name, one.state(), one.sender));
             ensure!(is_known, "the cluster has no edge or relay named {given}");
         }
 
@@ -425,13 +447,18 @@ impl<'a> Planner<'a> {
                 && !has_later_withdrawal
                 && one.time().is_some_and(|time| time.since(known.last_time()) <= LOG_LAG_MAX)
         };
+        // An edge that was off before the log ended knows nothing about the time after it.
+        let sees_end =
+            replicas.iter().filter_map(|one| one.time()).any(|time| known.last_time().since(time) <= LOG_LAG_MAX);
         let is_complete = !hold.terms.is_incomplete
-            && !replicas.is_empty()
+            && known.has_recovery_copies()?
+            && !known.has_suspended_access()?
+            && sees_end
             && replicas.iter().all(agrees)
             && self.report.silent.is_empty()
             && self.choices.history.is_empty();
 
-        if replicas.is_empty() {
+        if !sees_end && self.report.source.is_none() {
             let time = runtime::date(known.last_time().get());
             self.report.lost.push(format!("every change after {time}, including revocations"));
         }
@@ -463,7 +490,7 @@ impl<'a> Planner<'a> {
     }
 
     fn finish(self, replicas: &[&Witnessed]) -> Result<Plan> {
-        let Self { situation, state, withdrawals, mut report, .. } = self;
+        let Self { situation, state, withdrawals, distrusted, mut report, .. } = self;
         report.withdrawn = withdrawals.descriptions.iter().cloned().collect();
 
         // An edge follows only a generation above its own. Only the recovery key can have raised that number.
@@ -499,8 +526,12 @@ impl<'a> Planner<'a> {
         }
 
         let highest = Position::new(generation, revision.unwrap_or_default());
-        Ok(Plan { report, former_nodes, state, withdrawals, highest, trust_version })
+        Ok(Plan { report, former_nodes, distrusted, state, withdrawals, highest, trust_version })
     }
+}
+
+fn describe_return(secret: &str) -> String {
+    format!("the secret {secret} was deleted later, and is back")
 }
 
 /// The operator has revoked under the backup's names.

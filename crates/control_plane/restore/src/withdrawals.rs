@@ -11,12 +11,14 @@ use state::{
     limits::PAGE_MAX,
     record::{NodeRecord, NodeRole, RuleResult, StoreReachRecord},
 };
-use types::{KeyDomain, NodeId, UnixMillis};
+use types::{KeyDomain, NodeId, Position, ScopeSet, SecretId, StoreId, UnixMillis};
 
 use crate::names::{Names, list_keys};
 
 /// The key domain of the stores that wait to be assigned. No edge holds it.
 const HOLD_DOMAIN: &str = "restore-hold";
+/// The `known_until` of a state that descends from the restored one.
+pub(crate) const ALWAYS: UnixMillis = UnixMillis::new(u64::MAX);
 
 #[derive(Default)]
 pub(crate) struct Withdrawals {
@@ -29,6 +31,9 @@ pub(crate) struct Withdrawals {
     /// Keep the scopes that the newest source has given to single secrets before it narrowed their store.
     pub(crate) pins: Vec<CommandBody>,
     pub(crate) commands: Vec<CommandBody>,
+    /// The scopes that all sources so far have left to a store, or to one of its secrets.
+    kept_scopes: BTreeMap<(StoreId, Option<SecretId>), ScopeSet>,
+    dropped_rollouts: BTreeSet<Position>,
     /// All of it, for the operator.
     pub(crate) descriptions: BTreeSet<String>,
 }
@@ -41,9 +46,7 @@ impl Withdrawals {
     }
 
     pub(crate) fn revoke_node(&mut self, state: &State, node: NodeId) -> Result<()> {
-        if let Some(record) =
-            state.node(node)?.filter(|record| record.role != NodeRole::Control && record.revoked.is_none())
-        {
+        if let Some(record) = state.node(node)?.filter(is_active_edge) {
             self.nodes.insert(node);
             self.descriptions.insert(format!("node {}", record.name));
         }
@@ -56,9 +59,7 @@ impl Withdrawals {
             if record.role == NodeRole::Control || state.node_even_former(node)?.is_some() {
                 continue;
             }
-            if record.revoked.is_none() {
-                self.descriptions.insert(format!("node {}, which joined later: rejoin it", record.name));
-            }
+            self.descriptions.extend(is_active_edge(&record).then(|| describe_later_node(&record)));
             self.later_nodes.insert(node, record);
         }
         Ok(())
@@ -69,8 +70,10 @@ impl Withdrawals {
         for found in state.each_node() {
             let (node, own) = found?;
             if let Some(later) = later.node(node)?
-                && (own.role != NodeRole::Control && own.revoked.is_none())
-                && (later.revoked.is_none() && later.name == own.name && later.public_key != own.public_key)
+                && is_active_edge(&own)
+                && later.revoked.is_none()
+                && later.created == own.created
+                && later.public_key != own.public_key
             {
                 self.descriptions.insert(format!("the former keys of {}", own.name));
                 self.new_keys.insert(node, later);
@@ -92,7 +95,12 @@ impl Withdrawals {
         for found in state.each_node() {
             let (node, own) = found?;
             match later.node(node)? {
-                Some(later) if later.revoked.is_some() || later.name != own.name => self.revoke_node(state, node)?,
+                Some(later) if later.created != own.created => {
+                    // Two histories have given one id to two nodes, and a revocation stops both.
+                    self.revoke_node(state, node)?;
+                    self.descriptions.extend(is_active_edge(&later).then(|| describe_later_node(&later)));
+                }
+                Some(later) if later.revoked.is_some() => self.revoke_node(state, node)?,
                 None if own.created <= known_until => self.revoke_node(state, node)?,
                 _ => {}
             }
@@ -124,9 +132,9 @@ impl Withdrawals {
         &mut self,
         state: &State,
         later: &Propagated,
-        store: types::StoreId,
-        restored: types::ScopeSet,
-        kept: types::ScopeSet,
+        store: StoreId,
+        restored: ScopeSet,
+        kept: ScopeSet,
     ) -> Result<()> {
         for (key, _) in state.propagated().scan(&state::Prefix::secrets(store)) {
             let TypedKey::Secret { secret, .. } = key.decode()? else { continue };
@@ -158,7 +166,8 @@ impl Withdrawals {
             Withdrawal::StoreScopes { store, restored, kept } => {
                 let Some(own) = state.store(store)? else { return Ok(()) };
                 let description = format!("scopes {} of {}", list_scopes(restored.without(kept)), names.store(store)?);
-                self.add(description, CommandBody::EditStore { account: own.account, store, scopes: kept });
+                let scopes = self.narrow_scopes(store, None, kept);
+                self.add(description, CommandBody::EditStore { account: own.account, store, scopes });
             }
             Withdrawal::SecretScopes { store, secret, kept, .. } => {
                 let Some(own) = state.secret(store, secret)? else { return Ok(()) };
@@ -167,18 +176,25 @@ impl Withdrawals {
                     list_scopes(state.scopes_of(&own)?.without(kept)),
                     names.secret(store, secret)?
                 );
-                let edits = vec![SecretEdit::SetScopes(kept.into())];
+                let edits = vec![SecretEdit::SetScopes(self.narrow_scopes(store, Some(secret), kept).into())];
                 self.add(description, CommandBody::ChangeSecret { account: own.account, store, secret, edits });
             }
         }
         Ok(())
     }
 
+    /// A command sets all scopes, so it must not give back what an earlier one has taken.
+    fn narrow_scopes(&mut self, store: StoreId, secret: Option<SecretId>, kept: ScopeSet) -> ScopeSet {
+        let all = self.kept_scopes.entry((store, secret)).or_insert(kept);
+        *all = all.without(all.without(kept));
+        *all
+    }
+
     /// Compares all records. `later` must descend from `state`, so that whatever it lacks was withdrawn.
     pub(crate) fn compare_state(&mut self, state: &State, later: &State) -> Result<()> {
-        self.compare_replica(state, later, UnixMillis::new(u64::MAX))?;
+        self.compare_replica(state, later, ALWAYS)?;
         self.compare_keys(state, later)?;
-        self.compare_deleted_secrets(state, later)?;
+        self.compare_deleted(state, later)?;
 
         for (key, _) in state.records().filter(|(key, _)| !key.is_propagated()) {
             match key.decode()? {
@@ -217,18 +233,32 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// A secret that was deleted later comes back, but not with the scopes that it had lost by then.
-    fn compare_deleted_secrets(&mut self, state: &State, later: &State) -> Result<()> {
+    /// A store or a secret that was deleted later comes back, but not with the scopes that it had lost by then.
+    fn compare_deleted(&mut self, state: &State, later: &State) -> Result<()> {
+        for key in list_keys(state, Keyspace::Store) {
+            let TypedKey::Store { store } = key else { continue };
+            let Some(own) = state.store(store)? else { continue };
+            let Some(left) = later.scopes_of_deleted_store(own.account, store)? else { continue };
+            let restored = state.scopes_of_store(store)?;
+            let removed = restored.without(left);
+            if !removed.is_empty() {
+                self.add_denial(state, Withdrawal::StoreScopes { store, restored, kept: restored.without(removed) })?;
+            }
+        }
+
         for key in list_keys(state, Keyspace::Secret) {
             let TypedKey::Secret { store, secret } = key else { continue };
-            let Some(deleted) = later.deleted_secret(store, secret)? else { continue };
-            let Some(own) = state.secret(store, secret)? else { continue };
-            if own.deleting || own.scopes == deleted.secret.scopes {
+            let Some((own, deleted)) = state.secret(store, secret)?.zip(later.secret_at_deletion(store, secret)?)
+            else {
+                continue;
+            };
+            if own.deleting || own.scopes == deleted.scopes {
                 continue;
             }
 
+            let of_store = later.scopes_of_deleted_store(own.account, store)?.unwrap_or(later.scopes_of_store(store)?);
             let scopes = state.scopes_of(&own)?;
-            let removed = scopes.without(later.scopes_of(&deleted.secret)?);
+            let removed = scopes.without(deleted.scopes.within(of_store));
             if !removed.is_empty() {
                 let kept = scopes.without(removed);
                 self.add_denial(state, Withdrawal::SecretScopes { store, secret, restored: own.scopes, kept })?;
@@ -254,50 +284,82 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// Keeps the rollouts of `state` from promoting values that were dropped or held back later.
-    pub(crate) fn stop_rollouts(&mut self, state: &State, later: &Propagated) -> Result<()> {
+    /// Finds the rollouts of `state` whose values `later` has dropped. It had those that began up to `known_until`.
+    pub(crate) fn find_dropped_rollouts(
+        &mut self,
+        state: &State,
+        later: &Propagated,
+        known_until: UnixMillis,
+    ) -> Result<()> {
         for (account, rollout) in state.list_running_rollouts() {
             let Some(own) = state.rollout(account, rollout)? else { continue };
-            let mut is_dropped = true;
+            let mut is_dropped = own.began <= known_until;
             for &(secret, version) in &own.secrets {
                 is_dropped &= later.staged(secret)?.is_none_or(|staged| staged.rollout != rollout)
                     && later.secret(own.store, secret)?.is_none_or(|record| record.current != version);
             }
+            self.dropped_rollouts.extend(is_dropped.then_some(rollout));
+        }
+        Ok(())
+    }
 
-            if is_dropped || !own.is_paused {
-                let action = if is_dropped { RolloutAction::Abort } else { RolloutAction::Pause };
-                let command =
-                    CommandBody::SteerRollout { account, store: own.store, rollout, action, note: String::new() };
-                self.add(format!("the progress of the rollout {rollout}"), command);
+    /// Aborts the dropped rollouts of the final state, and pauses the others. Returns those others.
+    pub(crate) fn stop_rollouts(&mut self, state: &State) -> Result<Vec<Position>> {
+        let mut paused = Vec::new();
+        for (account, rollout) in state.list_running_rollouts() {
+            let Some(own) = state.rollout(account, rollout)? else { continue };
+            let action = if self.dropped_rollouts.contains(&rollout) {
+                self.descriptions.insert(format!("the values of the rollout {rollout}"));
+                RolloutAction::Abort
+            } else {
+                paused.push(rollout);
+                RolloutAction::Pause
+            };
+            let command = CommandBody::SteerRollout { account, store: own.store, rollout, action, note: String::new() };
+            self.commands.insert(0, command);
+        }
+        Ok(paused)
+    }
+
+    /// Takes from `state` the key domains that edges have lost, and holds the stores that have moved. Following a move
+    /// would obey an attacker, and ignoring it would give the values back to their former readers. `known` is the newest
+    /// state in the backups.
+    pub(crate) fn narrow_reach(&mut self, state: &mut State, later: &Propagated, known: &State) -> Result<()> {
+        self.narrow_edges(state, later)?;
+        for key in list_keys(state, Keyspace::Store) {
+            let TypedKey::Store { store } = key else { continue };
+            if state.store(store)?.is_some() && later.store(store)?.is_some() {
+                self.hold_if_moved(state, store, later.infer_reach(store, known)?)?;
             }
         }
         Ok(())
     }
 
-    /// Takes from `state` the key domains that edges have lost, and holds the stores that have moved. Following a move
-    /// would obey an attacker, and ignoring it would give the values back to their former readers.
-    pub(crate) fn narrow_reach(
-        &mut self,
-        state: &mut State,
-        later: &Propagated,
-        find_reach: impl Fn(types::StoreId, &State) -> Result<Option<StoreReachRecord>, state::RecordError>,
-    ) -> Result<()> {
+    /// Like [`Self::narrow_reach`]. A whole state also knows where its deleted stores were.
+    pub(crate) fn narrow_reach_to_state(&mut self, state: &mut State, later: &State) -> Result<()> {
+        self.narrow_edges(state, later)?;
+        for key in list_keys(state, Keyspace::Store) {
+            let TypedKey::Store { store } = key else { continue };
+            let Some(own) = state.store(store)? else { continue };
+            if later.store(store)?.is_some() || later.deleted_store_record(own.account, store)?.is_some() {
+                self.hold_if_moved(state, store, Some(later.reach_of_store(store)?))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn narrow_edges(&mut self, state: &mut State, later: &Propagated) -> Result<()> {
         for node in state.narrow_edges(later)? {
             self.descriptions.insert(format!("environments or key domains of {}", Names(state).node(node)?));
         }
+        Ok(())
+    }
 
-        for key in list_keys(state, Keyspace::Store) {
-            let TypedKey::Store { store } = key else { continue };
-            if state.store(store)?.is_none() || later.store(store)?.is_none() {
-                continue;
-            }
-            let own = state.reach_of_store(store)?;
-            let reach = find_reach(store, state)?;
-            let has_moved =
-                reach.as_ref().is_none_or(|reach| reach.domain != own.domain || !own.place.includes(&reach.place));
-            if has_moved {
-                self.hold_store(state, store, reach.and_then(|reach| reach.place.project))?;
-            }
+    /// `later` is `None` if the store's reach is unknown.
+    fn hold_if_moved(&mut self, state: &mut State, store: StoreId, later: Option<StoreReachRecord>) -> Result<()> {
+        let own = state.reach_of_store(store)?;
+        if later.as_ref().is_none_or(|later| later.domain != own.domain || !own.place.includes(&later.place)) {
+            self.hold_store(state, store, later.and_then(|later| later.place.project))?;
         }
         Ok(())
     }
@@ -305,7 +367,7 @@ impl Withdrawals {
     pub(crate) fn hold_store(
         &mut self,
         state: &mut State,
-        store: types::StoreId,
+        store: StoreId,
         project: Option<types::ProjectName>,
     ) -> Result<()> {
         state.hold_store(store, project.as_ref(), &hold_domain()?)?;
@@ -317,6 +379,15 @@ impl Withdrawals {
     }
 }
 
+/// A relay counts as an edge.
+fn is_active_edge(record: &NodeRecord) -> bool {
+    record.role != NodeRole::Control && record.revoked.is_none()
+}
+
+fn describe_later_node(record: &NodeRecord) -> String {
+    format!("node {}, which joined later: rejoin it", record.name)
+}
+
 pub(crate) fn hold_domain() -> Result<KeyDomain> {
     Ok(HOLD_DOMAIN.parse()?)
 }
@@ -326,6 +397,6 @@ fn ends_sooner(later: Option<UnixMillis>, own: Option<UnixMillis>) -> bool {
     later.is_some_and(|later| own.is_none_or(|own| later < own))
 }
 
-fn list_scopes(scopes: types::ScopeSet) -> String {
+fn list_scopes(scopes: ScopeSet) -> String {
     scopes.iter().map(|scope| scope.to_string()).collect::<Vec<_>>().join(", ")
 }

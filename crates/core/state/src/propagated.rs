@@ -17,6 +17,7 @@
 mod accept;
 mod buckets;
 mod changed;
+mod forks;
 mod layers;
 mod load;
 mod merge;

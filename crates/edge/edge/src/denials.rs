@@ -19,7 +19,7 @@ pub(crate) struct Denials {
 }
 
 impl Denials {
-    /// Blocks.
+    /// Reads the denials that were saved. Blocks.
     pub(crate) fn open(file: PathBuf) -> io::Result<Self> {
         let saved = match std::fs::read(&file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Withdrawals::default(),
@@ -28,12 +28,9 @@ impl Denials {
         Ok(Self { file, list: Mutex::new(saved.0.into_iter().map(|withdrawal| (withdrawal, None)).collect()) })
     }
 
-    /// `before` had everything that was created up to `known_until`, unless it was withdrawn.
-    pub(crate) fn compare(&self, before: &Propagated, known_until: UnixMillis, restored: &Propagated) {
-        if !restored.is_lost(before.position()) {
-            return;
-        }
-        match restored.list_withdrawals(before, known_until) {
+    /// `before` was current at `time`. It may be from another history, so its position says nothing.
+    pub(crate) fn compare(&self, before: &Propagated, time: UnixMillis, restored: &Propagated) {
+        match restored.list_withdrawals(before, UnixMillis::new(time.get().saturating_sub(1))) {
             Ok(Withdrawals(found)) if found.is_empty() => {}
             Ok(Withdrawals(found)) => {
                 let mut list = self.list.lock();

@@ -85,8 +85,8 @@ impl Publish for StatePublisher {
         if let Some(before) = self.serving.served_state()
             && before.state.generation() < served.state.generation()
         {
-            let known_until = before.state.head().time.max(self.serving.checkpoint_time().unwrap_or_default());
-            self.denials.compare(&before.state, known_until, &served.state);
+            let time = before.state.head().time.max(self.serving.checkpoint_time().unwrap_or_default());
+            self.denials.compare(&before.state, time, &served.state);
             self.former_nodes.add(&before.state);
         }
 

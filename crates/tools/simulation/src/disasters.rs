@@ -30,7 +30,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const GUARANTEE: &str = "a take-over is whole";
 
 impl Simulation {
-    /// Never returns.
+    /// Runs until the caller drops it.
     pub(super) async fn plan_take_overs(&self, seed: u64) {
         let draws = SimEntropy::new(seed ^ 0xd15a_57e4);
         let mut backups = Vec::new();

@@ -2,18 +2,23 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
+use runtime::RealClock;
 use seal::RecoveryKey;
+use seams::Clock;
 use tests::{
-    process::{Fleet, FleetOptions, Role, until},
+    drill_parameter,
+    process::{Fleet, FleetOptions, Role, Tier, until},
     support::{
         fleet::{
             client_without_retries, config_value, context, contexts, join_tokens, other_controls, position_of, text,
         },
-        restores::restore_node,
+        restores::{restore_node, restore_on_hold, take_over},
     },
 };
 use types::{Generation, Position};
 use wire::v1;
+
+use super::rotation::{fill_store, value_of};
 
 /// Number of backups that the schedule keeps.
 const BACKUPS_KEPT: usize = 2;
@@ -245,4 +250,56 @@ async fn heavy_control_plane_restored_from_backup_replicates_to_edges_that_kept_
     let verify = ["backup", "verify", &later, "--key-file", &node_key, "--signers"];
     fleet.cli.ok(&[&verify[..], &[saved["signers"].as_str().unwrap()]].concat()).await;
     fleet.cli.expect(1, &[&verify[..], &[&signers]].concat()).await;
+}
+
+/// The first restore takes the secrets from an edge. The second takes them from the backups.
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_large_cluster_is_restored_with_keepers_a_relay_and_a_late_edge() {
+    let count = drill_parameter("CINNABAR_DRILL_VALUES", 100_000);
+    let keeper_dir = tempfile::tempdir().unwrap();
+    runtime::write_secret_file(&keeper_dir.path().join("root"), &[7; 32]).unwrap();
+    let keeper = format!("\n[[keeper]]\nname = 'root'\nkind = 'file'\npath = {:?}\n", keeper_dir.path().join("root"));
+    let options = FleetOptions { control: keeper.clone(), edge: keeper, ..FleetOptions::default() };
+    let mut fleet = Fleet::start_with(1, 1, options).await;
+    fleet.add_to_tree("relay", Tier::Relay, &[]).await;
+    fleet.add_to_tree("far", Tier::Edge, &["relay"]).await;
+    let copy = text(&fleet.dir().join("copy")) + "/";
+    let save = async |fleet: &Fleet| {
+        until("a current copy", async || {
+            let run = fleet.cli.try_run(&["backup", "save", &copy, "--once"]).await;
+            if run.code == 0 { Ok(()) } else { Err(format!("{run:?}")) }
+        })
+        .await;
+    };
+    save(&fleet).await;
+    fill_store(&fleet.operator(), count).await;
+
+    let clock = RealClock::new();
+    for source in ["an edge", "the backups"] {
+        fleet.stop("edge-1").await;
+        let began = clock.monotonic();
+        restore_on_hold(&mut fleet, "control-1", &[&copy]).await;
+        let held = clock.monotonic();
+        take_over(&mut fleet, "control-1", &["--confirm-access"]).await;
+        let taken = clock.monotonic();
+        fleet.start_node("edge-1").await;
+
+        let position = fleet.operator().create_bound(&source.replace(' ', "_"), b"written after").await;
+        fleet.operator().until_live(position).await;
+        println!(
+            "{count} secrets from {source}: on hold after {:.1?}, taken over after {:.1?}, live after {:.1?}",
+            held - began,
+            taken - began,
+            clock.monotonic() - began
+        );
+        for edge in ["edge-1", "far"] {
+            let reader = fleet.reader(edge);
+            for number in (0..count).step_by(97) {
+                let wanted = v1::Wanted { binding: "ALL".into(), secret: format!("S{number}"), ..Default::default() };
+                let request = v1::GetRequest { wanted: Some(wanted), ..reader.request("ALL") };
+                assert_eq!(reader.client.get(request).await.unwrap().value, value_of(number), "at {edge}");
+            }
+        }
+        save(&fleet).await;
+    }
 }

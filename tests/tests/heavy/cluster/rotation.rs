@@ -23,13 +23,13 @@ use wire::v1;
 /// Readers request at most this many of the secrets, spread evenly.
 const SAMPLE: usize = 1000;
 
-fn value_of(number: usize) -> Vec<u8> {
+pub(super) fn value_of(number: usize) -> Vec<u8> {
     // Every hundredth value is so large that edges keep it on their disks.
     format!("value {number:06} of the drill. ").repeat(if number.is_multiple_of(100) { 200 } else { 2 }).into_bytes()
 }
 
 /// Creates the secrets `S0`, `S1` and so on, and binds their store as `ALL`.
-async fn fill_store(operator: &Operator, count: usize) {
+pub(super) async fn fill_store(operator: &Operator, count: usize) {
     let quota = v1::SetQuotaRequest {
         account: Fleet::ACCOUNT.into(),
         secrets_max: Some(count as u64 + 100),

@@ -32,6 +32,22 @@ async fn rollouts_stay_aborted_or_paused_when_later_values_are_discarded() {
     check_rollouts_after_restore(&["--confirm-access", "--history", "backup"]).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn rollout_is_paused_by_a_restore_that_finds_no_gap() {
+    let mut fleet = start(1).await;
+    roll_out(&fleet, "new", "canary=true,100%", "1h").await;
+    let backup = text(&fleet.dir().join("saved.cbsnap"));
+    fleet.cli.ok(&["backup", "save", &backup]).await;
+    fleet.cli.ok(&["rollout", "pause", "default/DB"]).await;
+
+    restore_on_hold(&mut fleet, "control-1", &[&backup]).await;
+    let plan = take_over(&mut fleet, "control-1", &["--confirm-access"]).await.json();
+    assert!(plan["to_check"].to_string().contains("is paused"), "{plan}");
+    let operator = fleet.operator();
+    let request = v1::ShowRolloutRequest { secret: Some(operator.secret("DB")), id: None };
+    assert_eq!(operator.client.show_rollout(request).await.unwrap().state(), RolloutState::Paused);
+}
+
 /// The restore learns of the abort from the edge's replica, and pauses every other rollout.
 async fn check_rollouts_after_restore(options: &[&str]) {
     let mut fleet = Fleet::start(1, 1).await;

@@ -47,7 +47,7 @@ pub(crate) fn locate_file(core: &Core, name: &str) -> Option<PathBuf> {
     is_own.then(|| directory.path.join(name))
 }
 
-/// Blocks.
+/// Lists the files that a copy lacks, and those that it can delete. Blocks.
 pub(crate) fn compare(core: &Core, copy: Vec<v1::BackupFile>) -> v1::CompareBackupsReply {
     let mut directory = open_directory(core);
 

@@ -2,6 +2,7 @@
 //! It calls nobody, runs no jobs that change the state, and collects the replicas of edges.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
@@ -11,13 +12,13 @@ use parking_lot::Mutex;
 use restore::{
     Witnessed,
     hold::Hold,
-    take_over::{Prepared, Standing, is_beside_control_node},
+    take_over::{Prepared, Standing},
 };
 use runtime::config::ControlConfig;
 use state::{BatchStatement, CommandKind, Signed, record::NodeRole};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
-use types::{Generation, Hash, NodeId, UnixMillis};
+use types::{Hash, NodeId, UnixMillis};
 use wire::{ErrorKind, reason};
 
 use crate::{ControlError, core::Core, error::ApiError};
@@ -49,8 +50,6 @@ const CHECKPOINT_SLACK: Duration = Duration::from_secs(3);
 /// Each upload and each replica needs the memory of a state.
 const UPLOADS_MAX: usize = 2;
 const REPLICAS_MAX: usize = 16;
-/// A replica also counts for this many other nodes that have the same, in case its sender is not trusted.
-const WITNESSES_MAX: usize = 3;
 
 /// What a node has said about its replica.
 #[derive(Clone, Copy)]
@@ -67,6 +66,27 @@ struct Evidence {
     reports: BTreeMap<NodeId, (Announcement, Duration)>,
     /// The nodes whose replica has failed verification. They count as silent.
     rejected: BTreeSet<NodeId>,
+    /// The chain hashes of the replicas that a kept one covers. If that has the same hash, the entry names the sender,
+    /// because other nodes may still have a later checkpoint.
+    covered: BTreeSet<(Hash, Option<NodeId>)>,
+    /// The nodes that a plan has not trusted. Their replicas cover no others.
+    distrusted: BTreeSet<NodeId>,
+}
+
+impl Evidence {
+    /// Each distinct replica must arrive once, because only its records show whether it belongs to another history.
+    fn is_wanted(&self, sender: NodeId, said: &Announcement) -> bool {
+        let is_same = |kept: &Witnessed| {
+            kept.replica.signed.statement == said.signed.statement
+                && kept.time().is_none_or(|time| time.plus(CHECKPOINT_SLACK) >= said.checkpoint)
+                && (kept.sender == sender
+                    || kept.replica.signed.signer == said.signed.signer && !self.distrusted.contains(&kept.sender))
+        };
+        !said.is_following
+            && !self.rejected.contains(&sender)
+            && ![None, Some(sender)].iter().any(|of| self.covered.contains(&(said.signed.statement.chain_hash, *of)))
+            && !self.replicas.iter().any(is_same)
+    }
 }
 
 pub(crate) struct Held {
@@ -76,6 +96,8 @@ pub(crate) struct Held {
     /// The last plan that was offered for signing. Locked while a plan is made.
     pub(crate) prepared: Mutex<Option<Prepared>>,
     evidence: Mutex<Evidence>,
+    /// Locked while a replica is compared with the others.
+    keeping: Mutex<()>,
     started: Duration,
     ended: CancellationToken,
 }
@@ -114,35 +136,28 @@ impl Held {
             uploads: Semaphore::new(UPLOADS_MAX),
             prepared: Mutex::default(),
             evidence: Mutex::new(evidence),
+            keeping: Mutex::default(),
             started: now,
             ended: CancellationToken::new(),
         }))
     }
 
-    /// Only the newest replica of each slot is kept. So a stolen key cannot displace the replica that shows its
-    /// revocation, and a machine that was rolled back cannot displace the replicas of the others.
-    fn choose_slot(&self, sender: NodeId, signed: &Signed<BatchStatement>) -> (Generation, NodeId, u32, bool) {
-        let is_beside = is_beside_control_node(&self.hold.restored, sender);
-        (signed.statement.position.generation, signed.signer, signed.signer_set, is_beside)
-    }
-
-    fn is_wanted(&self, evidence: &Evidence, sender: NodeId, said: &Announcement) -> bool {
-        let slot = self.choose_slot(sender, &said.signed);
-        let covers = |kept: &Witnessed| {
-            let time = kept.time().map_or(said.checkpoint, |time| time.plus(CHECKPOINT_SLACK));
-            self.choose_slot(kept.sender, &kept.replica.signed) == slot
-                && (kept.replica.state.position(), time) >= (said.signed.statement.position, said.checkpoint)
-        };
-        let is_full = evidence.replicas.len() >= REPLICAS_MAX
-            && evidence.replicas.iter().all(|kept| kept.replica.state.position() >= said.signed.statement.position);
-        !said.is_following && !is_full && !evidence.rejected.contains(&sender) && !evidence.replicas.iter().any(covers)
+    /// Makes the edges send again what only the replicas of these nodes have covered. Returns whether any is new.
+    pub(crate) fn distrust(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        let mut evidence = self.evidence.lock();
+        let has_new = !nodes.is_subset(&evidence.distrusted);
+        if has_new {
+            evidence.distrusted.extend(nodes);
+            evidence.covered.clear();
+        }
+        has_new
     }
 
     /// Returns whether the node should send its replica.
     pub(crate) fn record_announcement(&self, sender: NodeId, said: Announcement, now: Duration) -> bool {
         let mut evidence = self.evidence.lock();
         evidence.reports.insert(sender, (said, now));
-        self.is_wanted(&evidence, sender, &said)
+        evidence.is_wanted(sender, &said)
     }
 
     /// Keeps a node from counting as silent while it sends its replica.
@@ -152,7 +167,7 @@ impl Held {
         }
     }
 
-    /// Blocks.
+    /// Verifies a replica, and saves it unless another one covers it. Blocks.
     pub(crate) fn keep_replica(&self, sender: NodeId, replica: SignedReplica) -> Result<(), ApiError> {
         let witnessed = Witnessed::verify(self.hold.newest(), sender, replica).map_err(|error| {
             tracing::warn!(node = %sender, error = format!("{error:#}"), "ignoring a replica that the cluster has not signed");
@@ -163,17 +178,37 @@ impl Held {
         self.hold.save_replica(&witnessed).map_err(failed)?;
         tracing::info!(node = %sender, position = %witnessed.replica.state.position(), "saved an edge's replica");
 
-        let mut evidence = self.evidence.lock();
-        let replicas = &mut evidence.replicas;
-        replicas.retain(|kept| kept.sender != sender);
-        replicas.push(witnessed);
-        replicas.sort_by_key(|kept| std::cmp::Reverse((kept.replica.state.position(), kept.time())));
-
-        let mut slots = BTreeSet::new();
-        let is_displaced = |kept: &mut Witnessed| {
-            slots.len() >= REPLICAS_MAX || !slots.insert(self.choose_slot(kept.sender, &kept.replica.signed))
+        // Comparing takes long, and announcements must not wait for it.
+        let _turn = self.keeping.lock();
+        let (mut replicas, distrusted) = {
+            let evidence = self.evidence.lock();
+            (evidence.replicas.clone(), evidence.distrusted.clone())
         };
-        replicas.extract_if(.., is_displaced).try_for_each(|old| self.hold.remove_replica(old.sender)).map_err(failed)
+        replicas.retain(|kept| kept.sender != sender);
+        let covers = |newer: &Witnessed, older: &Witnessed| !distrusted.contains(&newer.sender) && newer.covers(older);
+        let mut dropped = Vec::new();
+        if replicas.iter().any(|kept| covers(kept, &witnessed)) {
+            dropped.push(witnessed);
+        } else {
+            dropped.extend(replicas.extract_if(.., |kept| covers(&witnessed, kept)));
+            replicas.push(witnessed);
+        }
+
+        // So many replicas conflict, which stops the take-over until the operator distrusts some or chooses one.
+        replicas.sort_by_key(|kept| (distrusted.contains(&kept.sender), Reverse(kept.replica.state.position())));
+        dropped.extend(replicas.drain(replicas.len().min(REPLICAS_MAX)..));
+
+        let mut evidence = self.evidence.lock();
+        if evidence.distrusted == distrusted {
+            for old in &dropped {
+                let hash = old.replica.state.chain_hash();
+                let is_kept = replicas.iter().any(|kept| kept.replica.state.chain_hash() == hash);
+                evidence.covered.insert((hash, is_kept.then_some(old.sender)));
+            }
+        }
+        evidence.replicas = replicas;
+        drop(evidence);
+        dropped.iter().try_for_each(|old| self.hold.remove_replica(old.sender)).map_err(failed)
     }
 
     pub(crate) fn list_evidence(&self, core: &Core) -> (Vec<Witnessed>, BTreeMap<NodeId, Standing>) {
@@ -182,22 +217,14 @@ impl Held {
         let is_current = |(node, (_, at)): &(&NodeId, &(Announcement, Duration))| {
             now.saturating_sub(*at) < REPORT_LIFETIME && !evidence.rejected.contains(node)
         };
-        let current = || evidence.reports.iter().filter(is_current).map(|(node, (said, _))| (*node, said));
-
-        let mut replicas = Vec::new();
-        for kept in &evidence.replicas {
-            let others = current()
-                .filter(|(node, said)| *node != kept.sender && said.signed.statement == kept.replica.signed.statement);
-            let senders: BTreeSet<_> = others.map(|(node, _)| node).take(WITNESSES_MAX).chain([kept.sender]).collect();
-            replicas.extend(senders.into_iter().map(|sender| Witnessed { sender, ..kept.clone() }));
-        }
+        let current = evidence.reports.iter().filter(is_current).map(|(node, (said, _))| (*node, said));
 
         let judge = |(node, said): (NodeId, &Announcement)| match said.is_following {
             true => (node, Standing::Following),
-            false if self.is_wanted(&evidence, node, said) => (node, Standing::Sending),
+            false if evidence.is_wanted(node, said) => (node, Standing::Sending),
             false => (node, Standing::Waiting),
         };
-        (replicas, current().map(judge).collect())
+        (evidence.replicas.clone(), current.map(judge).collect())
     }
 
     /// Whether a plan would be better in a few seconds.

@@ -53,7 +53,7 @@ impl Scripts {
         })
     }
 
-    /// Blocks.
+    /// The hashes of the scripts on this node's disk. Blocks.
     pub(crate) fn list_stored(&self) -> Result<BTreeSet<Hash>, ApiError> {
         Ok(self.files.list().map_err(unusable)?.into_iter().collect())
     }

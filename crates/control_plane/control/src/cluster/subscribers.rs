@@ -37,6 +37,9 @@ pub(crate) async fn identify_subscriber(
             "this node is not registered, possibly because an older backup was restored: empty its data \
              directory, and rejoin it with a new join token"
         }
+        // A revoked node is admitted, so that the feed can send it proof of its revocation. Its key does not matter,
+        // because a discarded history may have given its id to another node.
+        Some(record) if record.revoked.is_some() => return Ok((node, record.public_key, certificate.not_after)),
         Some(record) if !certificate.continues(&record.public_key) => {
             node_keys::report_old_key(core, certificate, &peer.map(Peer::to_string).unwrap_or_default());
             "the certificate's key does not match the key registered for this node"
@@ -44,7 +47,6 @@ pub(crate) async fn identify_subscriber(
         Some(record) if record.role == NodeRole::Control => {
             "control nodes replicate through the Raft log, not the replication stream"
         }
-        // A revoked node is admitted, so that the feed can send it proof of its revocation.
         Some(record) => return Ok((node, record.public_key, certificate.not_after)),
     };
     Err(ApiError::new(ErrorKind::Denied, reason))

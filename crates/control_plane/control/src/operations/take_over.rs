@@ -37,19 +37,29 @@ async fn take_over(core: Arc<Core>, call: Call, message: v1::TakeOverRequest) ->
         return Err(ApiError::new(ErrorKind::Unavailable, "this node has taken over, and is restarting"));
     }
 
-    if message.signatures.is_empty() && message.keys.is_empty() {
-        let deadline = core.clock.monotonic() + REPORTS_TIMEOUT.min(call.time_left(&core) / 2);
-        while held.expects_reports(&core) && core.clock.monotonic() < deadline && core.pause(POLL_INTERVAL).await {}
+    let deadline = core.clock.monotonic() + REPORTS_TIMEOUT.min(call.time_left(&core) / 2);
+    loop {
+        if message.signatures.is_empty() && message.keys.is_empty() {
+            while held.expects_reports(&core) && core.clock.monotonic() < deadline && core.pause(POLL_INTERVAL).await {}
+        }
+        let (core, held, state, message) = (core.clone(), held.clone(), state.clone(), message.clone());
+        if let Some(reply) = run_blocking(move || run(&core, &held, &state, message)).await?? {
+            return Ok(reply);
+        }
     }
-    run_blocking(move || run(&core, &held, &state, message)).await?
 }
 
 fn reject(error: impl std::fmt::Display) -> ApiError {
     ApiError::new(ErrorKind::Precondition, format!("{error:#}"))
 }
 
-/// Blocks.
-fn run(core: &Core, held: &Held, state: &State, message: v1::TakeOverRequest) -> Result<v1::TakeOverReply, ApiError> {
+/// Returns `None` if the plan ignores a replica that other edges must first make up for. Blocks.
+fn run(
+    core: &Core,
+    held: &Held,
+    state: &State,
+    message: v1::TakeOverRequest,
+) -> Result<Option<v1::TakeOverReply>, ApiError> {
     let v1::TakeOverRequest { keep, revoke, history, without_edges, confirm_access, keys, signatures } = message;
     let choices = Choices { keep, revoke, history, without_edges, confirm_access };
     let mut prepared = held.prepared.lock();
@@ -66,6 +76,9 @@ fn run(core: &Core, held: &Held, state: &State, message: v1::TakeOverRequest) ->
         now: core.now(),
     };
     let mut plan = take_over::plan(&situation, &choices).map_err(reject)?;
+    if held.distrust(&plan.distrusted) {
+        return Ok(None);
+    }
     add_running_nodes(core, held, &mut plan)?;
 
     let mut reply = v1::TakeOverReply { plan: Some(show_report(&plan.report)), ..Default::default() };
@@ -77,10 +90,10 @@ fn run(core: &Core, held: &Held, state: &State, message: v1::TakeOverRequest) ->
 
         let (begins, signers) = prepared.commit(&held.hold, &signatures).map_err(reject)?;
         held.end(signers);
-        return Ok(v1::TakeOverReply { begins: Some(begins.into()), ..reply });
+        return Ok(Some(v1::TakeOverReply { begins: Some(begins.into()), ..reply }));
     }
     if !plan.report.blockers.is_empty() {
-        return Ok(reply);
+        return Ok(Some(reply));
     }
 
     let parse =
@@ -89,14 +102,14 @@ fn run(core: &Core, held: &Held, state: &State, message: v1::TakeOverRequest) ->
     let locked = plan.list_locked_keys(&situation, &rewrapped).map_err(reject)?;
     if !locked.is_empty() {
         reply.locked_keys = Some(ask_for_keys(core, locked));
-        return Ok(reply);
+        return Ok(Some(reply));
     }
 
     let root = held.open_root_key().map_err(reject)?;
     let keys = NodeKeys { envelope: &core.enrolment.envelope_key(), root: root.as_ref(), rewrapped: &rewrapped };
     let ready = prepared.insert(plan.prepare(&situation, &keys).map_err(reject)?);
     reply.statements = ready.statements.iter().map(|statement| statement.clone().into()).collect();
-    Ok(reply)
+    Ok(Some(reply))
 }
 
 /// A former node that still runs may be production.

@@ -4,7 +4,7 @@
 //! entry needs the signature of a control node. The directories of release 0.4.0 have such entries in place of a log.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     fs::File,
     path::{Path, PathBuf},
 };
@@ -121,7 +121,7 @@ impl AuditFiles {
     /// Adds the revocations in signed entries that `state` lacks. Names the other changes that may withdraw access.
     pub(super) fn add_later_revocations(&self, state: &State, recovery: &RecoveryKey, terms: &mut Terms) -> Result<()> {
         let head = state.audit_head()?;
-        let mut others = BTreeSet::new();
+        let mut others = BTreeMap::<_, BTreeSet<_>>::new();
 
         for file in self.files.iter().filter(|file| file.last().sequence > head.sequence) {
             if file.signed.statement.position.generation != state.generation()
@@ -143,15 +143,16 @@ impl AuditFiles {
                         terms.revoked_nodes.extend(entry.target.node)
                     }
                     action if action.properties().backup == Backup::Outdated || !entry.changes().is_empty() => {
-                        others.insert((entry.sequence, action, entry.time));
+                        others.entry(action).or_default().insert(entry.sequence);
                     }
                     _ => {}
                 }
             }
         }
 
-        terms.notes.extend(others.into_iter().map(|(sequence, action, time)| {
-            format!("only the audit files have entry {sequence}, {action} at {}", runtime::date(time.get()))
+        terms.notes.extend(others.into_iter().map(|(action, sequences)| {
+            let sequences: Vec<_> = sequences.iter().map(ToString::to_string).collect();
+            format!("only the audit files have {action}, in the entries {}", types::join_first(&sequences, 10))
         }));
         Ok(())
     }

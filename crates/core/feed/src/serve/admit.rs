@@ -169,7 +169,7 @@ pub(super) async fn check_subscriber(
 
 fn has_other_key(fanout: &Fanout, session: &Session) -> bool {
     let Some(key) = &session.public_key else { return false };
-    matches!(fanout.state().node(session.node), Ok(Some(record)) if record.public_key != *key)
+    matches!(fanout.state().node(session.node), Ok(Some(record)) if record.public_key != *key && record.revoked.is_none())
 }
 
 fn check_registered_key(fanout: &Fanout, session: &Session) -> Result<(), ServeEnd> {

@@ -10,7 +10,7 @@ mod secrets;
 
 use std::collections::BTreeMap;
 
-use types::{FeatureLevel, IssuerName, Position, SecretId, StoreId, UnixMillis};
+use types::{FeatureLevel, IssuerName, SecretId, StoreId, UnixMillis};
 
 use super::{
     Halt, Verdict, View,
@@ -24,8 +24,6 @@ pub struct FilledGap {
     pub state: State,
     /// The stores that may have moved to another key domain.
     pub unplaced_stores: Vec<StoreId>,
-    /// The running rollouts. Their plans may be unknown, or an operator may have paused them.
-    pub paused_rollouts: Vec<Position>,
     /// The rotation groups with new values, which belong to unknown database users.
     pub paused_rotators: Vec<(StoreId, SecretId)>,
     /// The issuers whose client secret was under a KEK that is destroyed by now.
@@ -54,7 +52,7 @@ impl State {
         state.rewrite(|view| secrets::prune_trash(view, self))?;
         state.rewrite(|view| secrets::follow_changes(view, self))?;
         let unplaced_stores = state.rewrite(|view| reach::place_stores(view, self))?;
-        let paused_rollouts = state.rewrite(secrets::pause_rollouts)?;
+        state.rewrite(secrets::pause_rollouts)?;
         let paused_rotators = state.rewrite(|view| secrets::pause_rotators(view, self))?;
         state.rewrite(|view| access::index_consumers(view, self))?;
         state.rewrite(access::index_rules)?;
@@ -63,7 +61,7 @@ impl State {
         state.rewrite(|view| reach::restart_reseal(view, self))?;
         state.rewrite(secrets::count_usage)?;
 
-        Ok(FilledGap { state, unplaced_stores, paused_rollouts, paused_rotators, lost_client_secrets })
+        Ok(FilledGap { state, unplaced_stores, paused_rotators, lost_client_secrets })
     }
 
     /// Commits what `edit` writes, without a command or a change set.

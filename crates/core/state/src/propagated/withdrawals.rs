@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, ops::ControlFlow};
 
 use serde::{Deserialize, Serialize};
-use types::{BindingName, ConsumerName, ConsumerRef, ScopeSet, SecretId, SecretScopes, StoreId, UnixMillis};
+use types::{BindingName, ConsumerRef, ScopeSet, SecretId, SecretScopes, StoreId, UnixMillis};
 
 use super::{Propagated, decode};
 use crate::{
@@ -13,7 +13,8 @@ use crate::{
     format::{Stored as _, stored},
     key::{self, RecordKey},
     record::{
-        BindingRecord, ConsumerTokenRecord, IssuerRecord, NodeRecord, RuleRecord, RuleResult, SecretRecord, StoreRecord,
+        AppRecord, BindingRecord, ConsumerTokenRecord, IssuerRecord, NodeRecord, RuleRecord, RuleResult, SecretRecord,
+        StoreRecord,
     },
 };
 
@@ -107,12 +108,20 @@ impl Propagated {
             return Ok(Some(name));
         }
 
-        // A new app may have taken the former name. A renamed app keeps its store, which has the app's name.
+        // A new app may have taken the former name, or `later` may be from before the rename. An app keeps its store.
         let Some(app) = self.stored_app(consumer)? else { return Ok(None) };
-        let Some(store) = later.store(app.store)? else { return Ok(None) };
-        let Ok(name) = ConsumerName::new(store.name.as_str()) else { return Ok(None) };
-        let renamed = ConsumerRef { name, ..consumer.clone() };
-        Ok(later.consumer(&renamed)?.is_some_and(|record| record.created == own.created).then_some(renamed))
+        let mut found = None;
+        let _ = later.visit_records(&Prefix::keyspace(Keyspace::App), None, |key, bytes| {
+            if decode::<AppRecord>(key, bytes)?.store == app.store
+                && let Ok(TypedKey::App { consumer }) = key.decode()
+                && later.consumer(&consumer)?.is_some_and(|record| record.created == own.created)
+            {
+                found = Some(consumer);
+                return Ok(ControlFlow::Break(()));
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(found)
     }
 
     /// Changes this copy of the records so that it denies what was withdrawn. Returns false if it did so already. The

@@ -1,12 +1,12 @@
 //! Deleted secrets and stores that can be undeleted, and reminders.
 
-use types::{AccountId, SecretId, StoreId, UnixMillis, ValueId};
+use types::{AccountId, ScopeSet, SecretId, StoreId, UnixMillis, ValueId};
 
 use super::{Page, State, lists::page};
 use crate::{
     Key, Keyspace, Prefix, RecordError, ReminderKind, TypedKey, key,
     propagated::decode_content as decode,
-    record::{DeletedRecord, DeletedStoreRecord, ReminderRecord, StoreDeletionRecord, ValueRecord},
+    record::{DeletedRecord, DeletedStoreRecord, ReminderRecord, SecretRecord, StoreDeletionRecord, ValueRecord},
 };
 
 /// A deleted store that can be undeleted.
@@ -75,6 +75,17 @@ impl State {
             }
             _ => Ok(None),
         })
+    }
+
+    /// The record that a secret had when it was deleted, alone or with its store.
+    pub fn secret_at_deletion(&self, store: StoreId, secret: SecretId) -> Result<Option<SecretRecord>, RecordError> {
+        Ok(self.read_control(key::Deleted { store, secret })?.map(|deleted| deleted.secret))
+    }
+
+    /// The scopes that a deleted store would pass on again after an undelete. `None` if there is no such store.
+    pub fn scopes_of_deleted_store(&self, account: AccountId, store: StoreId) -> Result<Option<ScopeSet>, RecordError> {
+        let scopes = self.read_control(key::DeletedStoreScopes { store })?.unwrap_or(ScopeSet::WORKERS);
+        Ok(self.deleted_store_record(account, store)?.map(|_| scopes))
     }
 
     /// The record of a deleted store that can be undeleted.

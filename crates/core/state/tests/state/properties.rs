@@ -495,6 +495,16 @@ proptest! {
     }
 
     #[test]
+    fn one_history_is_never_taken_for_a_fork(steps in steps()) {
+        let fixture = run(&steps);
+        let mut earlier = State::empty();
+        for (command, index) in fixture.log.iter().zip(1..) {
+            earlier.apply(LogIndex::new(index), command).unwrap();
+            prop_assert_eq!(fixture.state.find_fork(&earlier, Some(earlier.last_time())).unwrap(), None, "at {}", index);
+        }
+    }
+
+    #[test]
     fn bucket_hashes_cover_every_replicated_record(steps in steps()) {
         let fixture = run(&steps);
         let state = fixture.state.propagated();

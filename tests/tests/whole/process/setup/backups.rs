@@ -562,4 +562,68 @@ async fn operator_who_was_revoked_just_after_the_backup_is_suspended() {
 
     fixture.restore_on_hold("~/last").await;
     assert_lists(&fixture.take_over("--keep one-edge").await, "operator access", &["suspended"]);
+
+    // Another restore is no confirmation.
+    fixture.restore_on_hold("--from-data ~/control.old").await;
+    assert_lists(&fixture.take_over("--keep one-edge").await, "operator access", &["suspended"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revoking_the_newest_edge_keeps_what_the_others_have() {
+    let mut fixture = Fixture::with_cluster().await;
+    fixture.run(0, "app create shop --from ~/.env").await;
+    fixture.create_token("kept").await;
+    for edge in ["ahead", "behind"] {
+        fixture.join(edge, "edge", "").await;
+    }
+    fixture.run_all(&["backup save ~/last", "secret set shop/DB --wait"]).await;
+    fixture.stop("behind");
+    fixture.create_token("planted").await;
+    fixture.until_token_reads("ahead", "planted", Some("two")).await;
+
+    fs::remove_file(fixture.at("one/edge.toml")).unwrap();
+    fixture.restore_on_hold("~/last").await;
+    fixture.start("behind");
+    fixture.until_runs(0, &format!("cluster take-over {CONFIG} --dry-run"), "new token").await;
+    let plan = fixture.take_over("--revoke ahead --confirm-access").await;
+    assert_lists(&plan, "continued", &["behind"]);
+    assert_lists(&plan, "gained", &["shop/DB"]);
+    assert!(!plan.contains("new token"), "{plan}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn going_back_keeps_the_moves_and_lost_scopes_of_deleted_stores() {
+    let mut fixture = Fixture::with_cluster().await;
+    fixture
+        .run_all(&[
+            "environment set staging --add-edge one-edge",
+            "environment set prod",
+            "store create moved --environment staging",
+            "store create narrowed --environment staging",
+            "store edit narrowed --scope workers,containers",
+            "secret create moved/KEY",
+            "secret create narrowed/KEY",
+            "app create shop --from ~/.env --environment staging",
+            "secret set shop/DB --stages 50% --soak 1h",
+        ])
+        .await;
+    let earlier = fixture.mark_time().await;
+    fixture
+        .run_all(&[
+            "rollout abort shop/DB",
+            "store move shop --environment prod --yes",
+            "store move moved --environment prod --yes",
+            "store edit narrowed --scope workers",
+            "store delete moved --force --yes",
+            "store delete narrowed --force --yes",
+        ])
+        .await;
+
+    let plan = fixture.restore_own_backups(&earlier).await;
+    assert_lists(
+        &plan,
+        "withdrawn",
+        &["access to the store moved", "access to the store shop", "scopes containers of narrowed"],
+    );
+    fixture.assert_scopes("store show narrowed", &["workers"]).await;
 }

@@ -71,3 +71,49 @@ async fn edges_history_keeps_its_own_tokens_and_the_revocations_of_both() {
     assert_lists(&plan, "LOST", &["shop/OTHER"]);
     fixture.until_token_reads("one", "added", Some("two")).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn edges_on_two_histories_keep_the_withdrawals_of_both() {
+    let mut fixture = Fixture::with_cluster().await;
+    fixture.run_all(&["app create shop --from ~/.env", "store create shared"]).await;
+    fixture.run_all(&["secret create shared/KEY", "consumer bind shop KEY=shared/KEY"]).await;
+    fixture.create_token("kept").await;
+    let first = fixture.create_token("first").await;
+    for edge in ["long", "short"] {
+        fixture.join(edge, "edge", "").await;
+        fixture.until_token_reads(edge, "first", Some("one")).await;
+    }
+    fixture.run(0, "backup save ~/common").await;
+    ["short", "one"].into_iter().for_each(|machine| fixture.stop(machine));
+    fs::remove_file(fixture.at("one/edge.toml")).unwrap();
+    fixture.copy("one/control", "image");
+
+    // Each history has its own edge, and gives the same id to another one.
+    fixture.start("one");
+    fixture.join("early", "edge", "").await;
+    fixture
+        .run_all(&[&format!("consumer token revoke shop {first}"), "secret create shop/A", "secret set shop/DB"])
+        .await;
+    fixture.until_token_reads("long", "kept", Some("two")).await;
+    ["long", "early", "one"].into_iter().for_each(|machine| fixture.stop(machine));
+
+    fs::remove_dir_all(fixture.at("one/control")).unwrap();
+    fixture.copy("image", "one/control");
+    ["one", "short"].into_iter().for_each(|machine| fixture.start(machine));
+    fixture.join("late", "edge", "").await;
+    fixture.run(0, "consumer unbind shop KEY").await;
+    let read_key = |edge| format!("get shop KEY --edge ~/{edge}/edge.sock --token-file ~/kept");
+    for edge in ["short", "late"] {
+        fixture.until_runs(4, &read_key(edge), "no binding").await;
+    }
+
+    fixture.restore_on_hold("~/common").await;
+    fixture.start("long");
+    fixture.until_runs(5, "cluster take-over --config ~/one/control.toml --dry-run", "--history").await;
+    let plan = fixture.take_over("--history long --confirm-access").await;
+    assert_lists(&plan, "withdrawn", &[&first, "binding KEY", "node early", "node late"]);
+    fixture.until_token_reads("short", "kept", Some("two")).await;
+    fixture.until_token_reads("short", "first", None).await;
+    fixture.until_runs(4, &read_key("long"), "no binding").await;
+    fixture.until_runs(6, &read_key("late"), "revoked").await;
+}

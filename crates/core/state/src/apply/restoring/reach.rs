@@ -179,6 +179,12 @@ pub(super) fn restart_reseal(view: &mut View<'_>, before: &State) -> Verdict<()>
     for key::LostDomains { node } in list_keys(state, Keyspace::LostDomains) {
         is_needed |= view.read(key::LostDomains { node })? != before.read_control(key::LostDomains { node })?;
     }
+    for key::Deleted { store, secret } in list_keys(state, Keyspace::Deleted) {
+        let domain = state.domain_of_store(store)?;
+        for entry in view.read(key::Deleted { store, secret })?.into_iter().flat_map(|record| record.secret.versions) {
+            is_needed |= state.deleted_value(secret, entry.value_id)?.is_some_and(|value| value.domain != domain);
+        }
+    }
     for key::Secret { store, secret } in list_keys(state, Keyspace::Secret) {
         let domain = state.domain_of_store(store)?;
         for entry in state.secret(store, secret)?.into_iter().flat_map(|record| record.versions) {

@@ -126,7 +126,7 @@ pub(super) fn follow_changes(view: &mut View<'_>, before: &State) -> Verdict<()>
 }
 
 /// Pauses each running rollout where it is, so that every edge keeps its values.
-pub(super) fn pause_rollouts(view: &mut View<'_>) -> Verdict<Vec<Position>> {
+pub(super) fn pause_rollouts(view: &mut View<'_>) -> Verdict<()> {
     let state = view.state;
     let mut running = BTreeMap::<Position, (StagedRecord, Vec<_>)>::new();
     for key::Staged { secret } in list_keys(state, Keyspace::Staged) {
@@ -158,7 +158,7 @@ pub(super) fn pause_rollouts(view: &mut View<'_>) -> Verdict<Vec<Position>> {
         };
         view.put(key, &record);
     }
-    Ok(running.into_keys().collect())
+    Ok(())
 }
 
 /// The plan of a rollout that began in the gap. Edges know its stages so far, but not their percentages.
