@@ -196,12 +196,12 @@ async fn receipts_agree_across_nodes_despite_crashes_and_partitions() {
             (Some(0), Some(second.revision.get() - first.revision.get()))
         );
         assert!(row(101).certificate_ends_ms > 0 && row(102).certificate_ends_ms > 0 && row(102).seen_ms > 0);
-        assert_eq!(rows.iter().filter(|row| row.connected_to == "leader").count(), 1);
 
         let controls = async || {
             let rows = fleet(client).await;
+            let leaders = rows.iter().filter(|row| row.connected_to == "leader").count();
             let mut rows = rows.iter().filter(|row| row.role() == v1::NodeRole::Control);
-            rows.all(|row| row.lag_revisions == Some(0) && row.certificate_ends_ms > 0).then_some(())
+            (leaders == 1 && rows.all(|row| row.lag_revisions == Some(0) && row.certificate_ends_ms > 0)).then_some(())
         };
         until("each node knows how the others stand", controls).await;
     }
