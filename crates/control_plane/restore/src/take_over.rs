@@ -328,7 +328,6 @@ impl<'a> Planner<'a> {
                 ));
             }
         }
-        notes.retain(|note| !self.report.notes.contains(note));
         self.report.notes.extend(notes);
         Ok(())
     }
@@ -391,6 +390,7 @@ impl<'a> Planner<'a> {
         for given in keep.iter().chain(revoke) {
             let name = std::slice::from_ref(given);
             let is_known = members.iter().any(|(node, _)| Self::is_named(name, &state, *node))
+                || self.withdrawals.later_nodes.values().any(|record| record.name.as_str() == given)
                 || self.situation.replicas.iter().any(|one| Self::is_named(name, one.state(), one.sender));
             ensure!(is_known, "the cluster has no edge or relay named {given}");
         }
@@ -492,6 +492,10 @@ impl<'a> Planner<'a> {
     fn finish(self, replicas: &[&Witnessed]) -> Result<Plan> {
         let Self { situation, state, withdrawals, distrusted, mut report, .. } = self;
         report.withdrawn = withdrawals.descriptions.iter().cloned().collect();
+        for lines in [&mut report.lost, &mut report.notes] {
+            let mut seen = BTreeSet::new();
+            lines.retain(|line| seen.insert(line.clone()));
+        }
 
         // An edge follows only a generation above its own. Only the recovery key can have raised that number.
         let known = [&situation.hold.restored, situation.hold.newest()].map(State::propagated);

@@ -13,8 +13,8 @@ use crate::{
     format::{Stored as _, stored},
     key::{self, RecordKey},
     record::{
-        AppRecord, BindingRecord, ConsumerTokenRecord, IssuerRecord, NodeRecord, RuleRecord, RuleResult, SecretRecord,
-        StoreRecord,
+        BindingRecord, ConsumerRecord, ConsumerTokenRecord, IssuerRecord, NodeRecord, RuleRecord, RuleResult,
+        SecretRecord, StoreRecord,
     },
 };
 
@@ -108,16 +108,40 @@ impl Propagated {
             return Ok(Some(name));
         }
 
-        // A new app may have taken the former name, or `later` may be from before the rename. An app keeps its store.
-        let Some(app) = self.stored_app(consumer)? else { return Ok(None) };
-        let mut found = None;
-        let _ = later.visit_records(&Prefix::keyspace(Keyspace::App), None, |key, bytes| {
-            if decode::<AppRecord>(key, bytes)?.store == app.store
-                && let Ok(TypedKey::App { consumer }) = key.decode()
-                && later.consumer(&consumer)?.is_some_and(|record| record.created == own.created)
+        // A new app may have taken the former name, or `later` may be from before the rename.
+        let mut candidates = later.list_consumers_created_with(consumer, own.created)?;
+        if candidates.is_empty() {
+            return Ok(None);
+        }
+        let mut siblings = self.list_consumers_created_with(consumer, own.created)?;
+        siblings.remove(consumer);
+        for sibling in &siblings {
+            candidates.remove(&later.follow_rename(sibling.clone())?);
+        }
+
+        let store = self.stored_app(consumer)?.map(|app| app.store);
+        for candidate in candidates {
+            let has_other_store = later.stored_app(&candidate)?.zip(store).is_some_and(|(app, own)| app.store != own);
+            if !has_other_store && !siblings.contains(&self.follow_rename(candidate.clone())?) {
+                return Ok(Some(candidate));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The consumers with the account and kind of `like` that were created at `time`. One command can create several.
+    fn list_consumers_created_with(
+        &self,
+        like: &ConsumerRef,
+        time: UnixMillis,
+    ) -> Result<BTreeSet<ConsumerRef>, RecordError> {
+        let mut found = BTreeSet::new();
+        let _ = self.visit_records(&Prefix::consumers(like.account), None, |key, bytes| {
+            if decode::<ConsumerRecord>(key, bytes)?.created == time
+                && let Ok(TypedKey::Consumer { consumer }) = key.decode()
+                && consumer.kind == like.kind
             {
-                found = Some(consumer);
-                return Ok(ControlFlow::Break(()));
+                found.insert(consumer);
             }
             Ok(ControlFlow::Continue(()))
         })?;

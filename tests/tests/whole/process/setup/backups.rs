@@ -627,3 +627,24 @@ async fn going_back_keeps_the_moves_and_lost_scopes_of_deleted_stores() {
     );
     fixture.assert_scopes("store show narrowed", &["workers"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn renamed_consumer_causes_no_conflict_and_no_denial() {
+    let mut fixture = Fixture::with_cluster().await;
+    fixture
+        .run_all(&["app create web --from ~/.env", "consumer create worker/old", "consumer bind old DB=web/DB"])
+        .await;
+    fixture.run(0, "consumer token create old --out ~/kept").await;
+    fixture.join("off", "edge", "").await;
+    fixture.run_all(&["secret create web/OTHER --wait", "backup save ~/last"]).await;
+    fixture.stop("off");
+    fixture.run_all(&["app create old --yes", "app rename old shop", "app create old --yes"]).await;
+    fixture.until_token_reads("one", "kept", Some("one")).await;
+
+    fixture.restore_on_hold("~/last").await;
+    let plan = fixture.take_over("--keep one-edge --confirm-access").await;
+    assert!(!plan.contains("withdrawn"), "{plan}");
+    fixture.start("off");
+    fixture.until_runs(0, "secret set web/DB --wait", "").await;
+    fixture.until_token_reads("off", "kept", Some("two")).await;
+}
