@@ -18,7 +18,7 @@ use tests::{
 use types::{Generation, Position};
 use wire::v1;
 
-use super::rotation::{fill_store, value_of};
+use super::rotation::{fill_store, make_room, value_of};
 
 /// Number of backups that the schedule keeps.
 const BACKUPS_KEPT: usize = 2;
@@ -271,6 +271,7 @@ async fn heavy_large_cluster_is_restored_with_keepers_a_relay_and_a_late_edge() 
         })
         .await;
     };
+    make_room(&fleet.operator(), count).await;
     save(&fleet).await;
     fill_store(&fleet.operator(), count).await;
 

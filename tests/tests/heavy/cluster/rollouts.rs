@@ -44,6 +44,8 @@ async fn heavy_rollout_survives_failover_outage_and_restore() {
 
     restore_node(&mut fleet, "control-1", &[&backup]).await;
     until_read(&fleet, "edge-2", "new").await;
+    until_rollout(&fleet, RolloutState::Paused, 2, "").await;
+    fleet.cli.ok(&["rollout", "resume", "default/DB"]).await;
     until_rollout(&fleet, RolloutState::Promoted, 2, "").await;
     until_read(&fleet, "edge-3", "new").await;
 }

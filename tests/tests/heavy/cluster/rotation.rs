@@ -28,15 +28,18 @@ pub(super) fn value_of(number: usize) -> Vec<u8> {
     format!("value {number:06} of the drill. ").repeat(if number.is_multiple_of(100) { 200 } else { 2 }).into_bytes()
 }
 
-/// Creates the secrets `S0`, `S1` and so on, and binds their store as `ALL`.
-pub(super) async fn fill_store(operator: &Operator, count: usize) {
+pub(super) async fn make_room(operator: &Operator, count: usize) {
     let quota = v1::SetQuotaRequest {
         account: Fleet::ACCOUNT.into(),
         secrets_max: Some(count as u64 + 100),
         ..Default::default()
     };
     operator.client.set_quota(quota).await.unwrap();
+}
 
+/// Creates the secrets `S0`, `S1` and so on, and binds their store as `ALL`.
+pub(super) async fn fill_store(operator: &Operator, count: usize) {
+    make_room(operator, count).await;
     for first in (0..count).step_by(500) {
         let put = (first..count.min(first + 500)).map(|number| new_secret(&format!("S{number}"), &value_of(number)));
         operator.try_write(put).await.unwrap();
