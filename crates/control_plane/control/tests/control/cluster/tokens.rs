@@ -9,7 +9,7 @@ use seams::Clock;
 use wire::{ErrorKind, v1};
 
 use super::{create_secret, quorum::own_view};
-use crate::harness::{Cluster, leader, show, with_store};
+use crate::harness::{Cluster, leader, show, until, with_store};
 
 /// How long the lagging node's state machine stays paused. It is longer than a node takes to reject an unknown token.
 const APPLY_DELAY: Duration = Duration::from_millis(500);
@@ -88,10 +88,14 @@ async fn token_changes_take_effect_on_lagging_nodes() {
     create_secret(&operator, "C").await;
     operator.revoke_token(v1::RevokeTokenRequest { token_id: created.token_id, ..Default::default() }).await.unwrap();
 
-    // The timeout is longer than the node needs to find out that it cannot get the newest state.
-    let responses = own_view(&thief.timeout(Duration::from_secs(3))).await;
-    let kinds: Vec<_> = responses.iter().map(|response| response.as_ref().map(|(kind, _)| *kind)).collect();
-    assert_eq!(kinds, [Some(ErrorKind::DeadlineExceeded); 4], "{responses:?}");
+    // The timeout is longer than the node needs to find out that it cannot get the newest state. A node that has no
+    // leader uses its own state, so an election spoils an attempt.
+    let impatient = cluster.token_client_without_retries(lagging, &created.token).timeout(Duration::from_secs(3));
+    until("the node to wait for the newest state", async || {
+        let responses = own_view(&impatient).await;
+        responses.iter().all(|response| matches!(response, Some((ErrorKind::DeadlineExceeded, _)))).then_some(())
+    })
+    .await;
 
     cluster.pause_apply(lagging, false);
     let responses = own_view(&thief).await;
