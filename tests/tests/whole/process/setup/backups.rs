@@ -248,7 +248,9 @@ async fn restore_to_an_earlier_time_keeps_revocations() {
         assert_lists(&plan, "withdrawn", &[&leaked, "ann", "HIDDEN"]);
         if round == 1 {
             assert_lists(&plan, "withdrawn", &["node new"]);
-            fixture.until_runs(6, "get shop DB --edge ~/new/edge.sock --token-file ~/kept", "revoked").await;
+            fixture
+                .until_runs(6, "get shop DB --edge ~/new/edge.sock --token-file ~/kept --timeout 2s", "revoked")
+                .await;
         }
         fixture.until_token_reads("one", "kept", Some("one")).await;
         fixture.until_token_reads("one", "leaked", None).await;
@@ -558,7 +560,9 @@ async fn values_of_a_time_before_the_restore_can_be_recovered() {
 async fn operator_who_was_revoked_just_after_the_backup_is_suspended() {
     let mut fixture = Fixture::with_cluster().await;
     fixture.run_all(&["app create shop --from ~/.env", "token create leaver --grant admin@default"]).await;
-    fixture.run_all(&["backup save ~/last", "token revoke leaver", "secret set shop/DB --wait"]).await;
+    fixture.create_token("kept").await;
+    fixture.run_all(&["backup save ~/last", "token revoke leaver", "secret set shop/DB"]).await;
+    fixture.until_token_reads("one", "kept", Some("two")).await;
 
     fixture.restore_on_hold("~/last").await;
     assert_lists(&fixture.take_over("--keep one-edge").await, "operator access", &["suspended"]);
@@ -576,7 +580,8 @@ async fn revoking_the_newest_edge_keeps_what_the_others_have() {
     for edge in ["ahead", "behind"] {
         fixture.join(edge, "edge", "").await;
     }
-    fixture.run_all(&["backup save ~/last", "secret set shop/DB --wait"]).await;
+    fixture.run_all(&["backup save ~/last", "secret set shop/DB"]).await;
+    fixture.until_token_reads("behind", "kept", Some("two")).await;
     fixture.stop("behind");
     fixture.create_token("planted").await;
     fixture.until_token_reads("ahead", "planted", Some("two")).await;
@@ -636,7 +641,8 @@ async fn renamed_consumer_causes_no_conflict_and_no_denial() {
         .await;
     fixture.run(0, "consumer token create old --out ~/kept").await;
     fixture.join("off", "edge", "").await;
-    fixture.run_all(&["secret create web/OTHER --wait", "backup save ~/last"]).await;
+    fixture.until_runs(0, "get old DB --edge ~/off/edge.sock --token-file ~/kept", "one").await;
+    fixture.run(0, "backup save ~/last").await;
     fixture.stop("off");
     fixture.run_all(&["app create old --yes", "app rename old shop", "app create old --yes"]).await;
     fixture.until_token_reads("one", "kept", Some("one")).await;

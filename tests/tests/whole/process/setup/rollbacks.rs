@@ -115,5 +115,5 @@ async fn edges_on_two_histories_keep_the_withdrawals_of_both() {
     fixture.until_token_reads("short", "kept", Some("two")).await;
     fixture.until_token_reads("short", "first", None).await;
     fixture.until_runs(4, &read_key("long"), "no binding").await;
-    fixture.until_runs(6, &read_key("late"), "revoked").await;
+    fixture.until_runs(6, &(read_key("late") + " --timeout 2s"), "revoked").await;
 }
