@@ -208,7 +208,7 @@ async fn try_revoked_token(client: &Client) {
         return;
     }
 
-    let revoked = client.submit(Intent::Control, CommandBody::RevokeOperatorToken { token }, Expect::Done).await;
+    let revoked = client.submit(Intent::Other, CommandBody::RevokeOperatorToken { token }, Expect::Done).await;
     if !matches!(revoked, WriteOutcome::Acknowledged(..)) {
         return;
     }
