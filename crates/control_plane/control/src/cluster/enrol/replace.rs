@@ -56,7 +56,8 @@ pub(crate) async fn try_rotate(
             tracing::warn!(authority = number, "rotated the CA; every node will request a new certificate");
             Ok(true)
         }
-        Err(error) if error.kind == ErrorKind::Precondition => Ok(false),
+        // The second case: another task has replaced the exposed CA since `state` was read.
+        Err(error) if error.kind == ErrorKind::Precondition || error.reason == "authority_not_exposed" => Ok(false),
         Err(error) => Err(error),
     }
 }
