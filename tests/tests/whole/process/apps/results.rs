@@ -236,13 +236,17 @@ async fn explicit_plan_is_rejected_if_no_reader_can_try_the_value() {
     let file = dir.join("r.toml");
     std::fs::write(&file, plan).unwrap();
     let _render = Server::start("render", &["render", "--watch", file.to_str().unwrap()], &[], &dir.join("log"), None);
-    cluster.until_prints("secret usage shop/KEY --holders", "render ").await;
+
+    // A reader counts as a holder from its first lookup, but says only in its first report that it tries nothing.
+    cluster.ok("rollout default shop --stages 50% --soak 1h --strict").await;
+    let account = cluster.json("account show").await["name"].as_str().unwrap().to_owned();
+    cluster.until_prints("doctor", &format!("the default plan of shop in account {account}")).await;
+    cluster.ok("rollout default shop --stages 50% --soak 1h").await;
 
     let rejected = cluster.expect(5, "new", "secret set shop/KEY --stages 50% --soak 2s").await;
     assert_contains(&rejected, &["on_change", "--strict"]);
     assert_eq!(cluster.json("secret versions shop/KEY").await.as_array().unwrap().len(), 1);
 
-    cluster.ok("rollout default shop --stages 50% --soak 1h").await;
     cluster.expect(0, "new", "secret set shop/KEY").await;
 }
 
