@@ -131,6 +131,9 @@ edge:
 setup:
   # Bootstraps the cluster, admits the edges and publishes the CA. Disable it to restore a backup into a new installation.
   enabled: true
+  # A new cluster starts only once you have fetched its recovery key from pod 0 and confirmed your copy. For an unattended installation,
+  # this stores the key in the Secret `cinnabar-bootstrap` instead. Anyone who reads it there can open every backup, so move it soon.
+  recoveryKeyInSecret: false
   # By default, it has the `nodeSelector` and `tolerations` of `control`.
   resources:
     requests:

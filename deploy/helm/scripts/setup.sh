@@ -88,7 +88,8 @@ set_up() {
     local secret
     create_keys
     until secret=$(api GET secrets/cinnabar-bootstrap 404) && unpack operator.token <<<"$secret" >operator.token && [[ -s operator.token ]]; do
-        echo "waiting for operator.token and ca.pem in the Secret cinnabar-bootstrap"
+        echo "waiting for operator.token and ca.pem in the Secret cinnabar-bootstrap. In a new cluster, they come once you have confirmed" \
+            "the recovery key: see docs/guides/kubernetes.md"
         pause 5
     done
     unpack ca.pem <<<"$secret" >ca.pem

@@ -106,6 +106,9 @@ data:
     {{- with $nodeLabels }}{{ nindent 4 . }}{{ end }}
   {{- if .Values.setup.enabled }}
   {{- (.Files.Glob "scripts/{api,enrol}.sh").AsConfig | nindent 2 }}
+  {{- if .Values.setup.recoveryKeyInSecret }}
+  recovery-key-in-secret: ""
+  {{- end }}
   {{- end }}
 ---
 apiVersion: v1
