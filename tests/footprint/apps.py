@@ -12,7 +12,7 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 from cluster import read_cpu_seconds, stop, wait_until_idle
-from fleet import Fleet, choose_addresses
+from fleet import Fleet
 from measure import Row, alternate, format_row, read_children_cpu_seconds
 
 # An account holds at most 10,000 consumers, and some commands add one.
@@ -94,10 +94,7 @@ def describe_app(number: int) -> str:
 
 class Company(Fleet):
     def create(self, apps: int) -> None:
-        self.run("init", "--dir", "first", "--name", "control", "--advertise", "127.0.0.1", *choose_addresses())
-        config = self.folder / "first/control.toml"
-        config.write_text(config.read_text().split("[backups]")[0] + '[backups]\nevery = "never"\n')
-        self.start_control()
+        self.bootstrap_cluster()
         self.dashboard = self.leader.settings["dashboard"]["listen"]
 
         self.run("account", "quota", "set", "--secrets", str(2 * apps * SECRETS), "--stores", str(2 * apps), "--bytes", "400MiB")

@@ -57,6 +57,8 @@ class Cluster:
         self.folder = folder
         self.socket = str(folder / "dev/edge-1.sock")
         self.environment = {**os.environ, "CINNABAR_CONFIG": str(folder / "contexts.toml"), "CINNABAR_ANY_PORT": "1"}
+        # Keeps `init` and `join` away from this machine's TPM. Older builds would reject `--keeper none`.
+        self.environment["TPM2TOOLS_TCTI"] = "none"
         self.processes: list[Process] = []
 
     def start_nodes(self) -> None:

@@ -56,7 +56,7 @@ class Node:
         role = "control" if self.config.stem == "control" else "edge"
         with self.config.with_suffix(".log").open("ab") as log:
             command = [self.binary, "server", role, "--config", str(self.config)]
-        self.process: Process = subprocess.Popen(command, stdout=log, stderr=log)
+            self.process: Process = subprocess.Popen(command, stdout=log, stderr=log)
         self.fleet.processes.append(self.process)
 
     def start(self) -> None:
@@ -99,11 +99,14 @@ class Node:
 
 
 class Fleet(Cluster):
-    def create(self, apps: int) -> None:
-        self.run("init", "--dir", "first", "--name", "control", "--advertise", "127.0.0.1", *choose_addresses())
+    def bootstrap_cluster(self) -> None:
+        self.run("init", "--dir", "first", "--name", "control", "--advertise", "127.0.0.1", "--recovery-key-file", "-", *choose_addresses())
         config = self.folder / "first/control.toml"
-        config.write_text(config.read_text().split("[backups]")[0] + '[backups]\nevery = "never"\n')
+        config.write_text(re.sub(r"\[backups]\n(.+\n)*", '[backups]\nevery = "never"\n', config.read_text()))
         self.start_control()
+
+    def create(self, apps: int) -> None:
+        self.bootstrap_cluster()
 
         self.run("account", "quota", "set", "--cluster-bytes", "2GiB")
         self.run("account", "quota", "set", "--secrets", str(apps * APP_SECRETS), "--stores", str(apps), "--bytes", "2GiB")
