@@ -18,11 +18,29 @@ eventually() {
     until "$@"; do ((SECONDS < deadline)) && sleep 1 || return; done
 }
 
-# follow PAGE PATTERN [OPTIONS]: runs the page's commands that match.
+# list_commands PAGE PATTERN
+list_commands() { sed -n 's/^ *\$ //p' "$manual/$1" | grep -E "$2"; }
+
+# follow PAGE PATTERN: runs the page's commands that match.
 follow() {
     local commands
-    commands=$(sed -n 's/^ *\$ //p' "$manual/$1" | grep -E "$2")
-    bash -ex -c "$commands ${3:-}" 2>&1 | cat
+    commands=$(list_commands "$@")
+    bash -ex -c "$commands" 2>&1 | cat
+}
+
+# Runs the quick start's `init` on a terminal, and enters the recovery key again. Leaves the key and the output in /run.
+init_on_terminal() {
+    local command keyboard status=0
+    command=$(list_commands getting-started/quick-start.md 'cinnabar init')
+    # The pipe stays open, because the prompt would take an end of input for a second line.
+    mkfifo /run/keyboard
+    exec {keyboard}<>/run/keyboard
+    script --quiet --return --command "$command" /dev/null <&"$keyboard" >/run/init.out 2>&1 &
+    eventually grep -qs 'recovery key: ' /run/init.out &&
+        grep -o 'cbr_[[:graph:]]*' /run/init.out | tee /run/recovery.key >&"$keyboard" && wait $! || status=$?
+    exec {keyboard}>&-
+    cat /run/init.out
+    return "$status"
 }
 
 install_package() {
@@ -45,7 +63,8 @@ END
 
 follow_quick_start() {
     step "the three commands"
-    follow getting-started/quick-start.md 'cinnabar init' "$*"
+    init_on_terminal
+    fails grep -rqFf /run/recovery.key /etc/cinnabar /var/lib/cinnabar ~root
     follow getting-started/quick-start.md 'app create'
     follow getting-started/quick-start.md 'cinnabar exec' | grep -Fx "$value"
     step "the dashboard, a backup and the access log exist, and other users are denied"
@@ -57,9 +76,13 @@ follow_quick_start() {
 }
 
 without_tpm() {
+    local status=0
     install_package
-    fails cinnabar init --advertise secrets.example.com --keeper tpm
+    cinnabar init --advertise secrets.example.com </dev/null || status=$?
+    [[ $status == 2 ]]
+    fails cinnabar init --advertise secrets.example.com --keeper tpm --recovery-key-file -
     follow_quick_start
+    grep -q 'Without a keeper' /run/init.out
     step "a repeat changes nothing"
     sha256sum /etc/cinnabar/* >/run/sums
     follow getting-started/quick-start.md 'cinnabar init|app create' >/dev/null
@@ -72,8 +95,12 @@ without_tpm() {
     eventually prints "$value" sudo -u late cinnabar get shop shop/DATABASE_URL
     check_supervised_units
     check_edge_that_cannot_run
+    step "doctor reports a recovery key only if it is beside the configuration"
+    fails prints recovery.key cinnabar doctor --all
+    install -m 0600 /run/recovery.key /etc/cinnabar
+    systemctl restart cinnabar-control
+    eventually prints recovery.key cinnabar doctor --all
     step "a repeat leaves a disabled node alone"
-    prints recovery.key cinnabar doctor --all
     systemctl disable --quiet --now cinnabar-control
     fails cinnabar init --advertise secrets.example.com
     has cinnabar-control ActiveState inactive
@@ -160,7 +187,10 @@ END
 
 with_tpm() {
     install_package
-    follow_quick_start --keeper tpm
+    follow_quick_start
+    step "both nodes use the TPM by default"
+    grep -q "sealed to this machine's TPM" /run/init.out
+    for role in control edge; do grep -qF keepers/tpm "/etc/cinnabar/$role.toml"; done
     [[ -z $(find /var/lib/cinnabar -name '*.key') ]]
     step "the manual's units, a Worker, a relay and the gateway"
     follow guides/systemd.md 'app allow'
@@ -211,7 +241,7 @@ joining() {
     local module=/usr/lib/softhsm/libsofthsm2.so
     install_package
     step "a cluster without root or systemd"
-    sudo -u shop cinnabar -q init --advertise 10.0.0.11:8400 --dir first --name first
+    sudo -u shop cinnabar -q init --advertise 10.0.0.11:8400 --dir first --name first --keeper none --recovery-key-file - >/dev/null
     systemd-run --quiet --uid shop cinnabar server control --config "$PWD/first/control.toml"
     sudo -u shop cinnabar -q app create shop --from .env
 
