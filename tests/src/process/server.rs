@@ -188,7 +188,13 @@ pub fn command(arguments: &[&str], environment: &[(&str, &str)]) -> Command {
 
 pub(super) fn clean_command(words: &[&str], environment: &[(&str, &str)]) -> Command {
     let mut command = Command::new(words[0]);
-    command.args(&words[1..]).env_clear().env("CINNABAR_ANY_PORT", "1").envs(environment.iter().copied());
+    // `init` and `join` must not find the host's TPM.
+    command
+        .args(&words[1..])
+        .env_clear()
+        .env("CINNABAR_ANY_PORT", "1")
+        .env("TPM2TOOLS_TCTI", "none")
+        .envs(environment.iter().copied());
     command
 }
 

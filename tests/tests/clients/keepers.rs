@@ -4,8 +4,8 @@
 use std::{fs, os::unix::process::ExitStatusExt, path::PathBuf};
 
 use tests::{
-    clients::{SoftHsm, SoftTpm},
-    process::{Fleet, FleetOptions, Server, http, until},
+    clients::{SoftHsm, SoftTpm, installed},
+    process::{Cli, Fleet, FleetOptions, Ports, Server, http, until},
     support::{
         fleet::{config_value, log, text, until_all_unreachable},
         private_keys::{decrypt_keys, find_plaintext_keys},
@@ -172,6 +172,82 @@ async fn stolen_disk_reveals_no_private_keys() {
     assert_eq!(reader.get_at("DB", position).await.unwrap().value, b"written after the recovery");
     recovered.kill();
     fleet.start_node("control-2").await;
+}
+
+/// The same path leads to another TPM on the thief's machine.
+#[tokio::test(flavor = "multi_thread")]
+async fn quick_start_seals_the_keys_to_the_tpm() {
+    let root = tempfile::tempdir().unwrap();
+    let at = |name: &str| text(&root.path().join(name));
+    let path = format!("{}:/usr/bin:/bin", text(&installed("keepers").join("bin")));
+    let tcti = format!("swtpm:path={}", at("tpm/s"));
+    let mut cli = Cli::new(root.path(), &root.path().join("contexts.toml"));
+    cli.set_environment(&[("PATH", &path), ("TPM2TOOLS_TCTI", &tcti)]);
+    let mut ports = Ports::default();
+    let mut init = async |name: &str, options: &[&str]| {
+        let address = ports.claim_consecutive(6).unwrap().to_string();
+        let [dir, key] = [at(name), at(&format!("{name}.key"))];
+        let line = ["init", "--advertise", &address, "--dir", &dir, "--recovery-key-file", &key, "--context", name];
+        let run = cli.ok(&[&line, options].concat()).await;
+        run.stdout + &run.stderr
+    };
+
+    let report = init("broken", &[]).await;
+    assert!(report.contains("TPM is not used") && report.contains("Without a keeper"), "{report}");
+    let tpm = SoftTpm::start(&root.path().join("tpm")).await;
+    assert!(init("declined", &["--keeper", "none"]).await.contains("Without a keeper"));
+    assert!(init("one", &[]).await.contains("sealed to this machine's TPM"));
+
+    let boot = |machine: &str, role: &str, options: &[&str]| {
+        let config = at(&format!("{machine}/{role}.toml"));
+        let arguments = [&["server", role, "--config", &config], options].concat();
+        Server::start(role, &arguments, &[("PATH", &path)], &root.path().join(format!("{machine}.{role}.log")), None)
+    };
+    let until_reads = async || {
+        until("the value", async || {
+            let run = cli.try_run(&["exec", "shop", "--edge", &at("one/edge.sock"), "--", "printenv", "DB"]).await;
+            if run.stdout.trim() == "s3cret-value" { Ok(()) } else { Err(format!("{run:?}")) }
+        })
+        .await;
+    };
+    let nodes = [boot("one", "control", &[]), boot("one", "edge", &[])];
+    let user = String::from_utf8(std::process::Command::new("id").arg("-un").output().unwrap().stdout).unwrap();
+    let create = ["app", "create", "shop", "--from", "-", "--user", user.trim(), "--dir", &at("one")];
+    assert_eq!(cli.pipe(b"DB=s3cret-value\n", &create).await.code, 0);
+    until_reads().await;
+
+    cli.ok(&["node", "token", "create", "edge", "--out", &at("token")]).await;
+    let port = ports.claim_consecutive(6).unwrap().port().to_string();
+    let joined = cli.ok(&["join", &at("token"), "--dir", &at("web"), "--name", "web", "--port", &port]).await;
+    assert!((joined.stdout + &joined.stderr).contains("sealed to this machine's TPM"));
+    drop((nodes, tpm));
+
+    // The disk has no key, and another TPM opens nothing.
+    let key = fs::read_to_string(at("one.key")).unwrap();
+    let search =
+        ["-rlF", "-e", "PRIVATE KEY", "-e", "CBN-NODE", "-e", "s3cret-value", "-e", key.trim(), "--exclude=reserve"];
+    let found = std::process::Command::new("grep").args(search).args([at("one"), at("web")]).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&found.stdout), "");
+    assert!(!root.path().join("one/control/identity/root.key").exists());
+    fs::rename(at("tpm"), at("own-tpm")).unwrap();
+    let other = SoftTpm::start(&root.path().join("tpm")).await;
+    for config in ["one/control.toml", "one/edge.toml", "web/edge.toml"] {
+        let rejected = cli.expect(1, &["server", "keeper", "test", "--config", &at(config)]).await;
+        assert!((rejected.stdout + &rejected.stderr).contains("comes from another machine"), "{config}");
+    }
+
+    // After a reboot with its own TPM, the edge serves without a control node.
+    drop(other);
+    fs::remove_dir_all(at("tpm")).unwrap();
+    fs::rename(at("own-tpm"), at("tpm")).unwrap();
+    let tpm = SoftTpm::start(&root.path().join("tpm")).await;
+    let _edge = boot("one", "edge", &[]);
+    until_reads().await;
+
+    // Without any TPM, the recovery key opens the control node.
+    drop(tpm);
+    let _control = boot("one", "control", &["--recovery-key-file", &at("one.key")]);
+    cli.ok(&["secret", "list", "shop"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,8 +8,8 @@ mod setup;
 mod workers;
 
 use cli_core::{
-    AuditCommand, BackupCommand, ClusterCommand, Command, Failure, GatewayArgs, Global, NodeCommand, ServerCommand,
-    TokenCommand, WorkerCommand,
+    AuditCommand, BackupCommand, ClusterCommand, Command, Failure, GatewayArgs, Global, KeyCommand, NodeCommand,
+    RotateCommand, ServerCommand, TokenCommand, WorkerCommand,
 };
 pub(crate) use mimalloc::MiMalloc as Allocator;
 use node_admin::{audit, backups, init, keepers, leave, recover};
@@ -47,6 +47,9 @@ async fn dispatch_command(global: &Global, command: Command, passed: PassedSocke
         Command::Node(NodeCommand::Leave { config }) => Box::pin(leave::run(global, &config)).await,
         Command::Token(TokenCommand::Recover { recovery_key_file, control, ca }) => {
             recover::run(global, recovery_key_file.as_deref(), control.zip(ca)).await
+        }
+        Command::Key(KeyCommand::Rotate(RotateCommand::Recovery(arguments))) => {
+            Box::pin(node_admin::rotate_recovery::run(global, &arguments)).await
         }
         Command::Worker(WorkerCommand::Run(arguments)) => workers::run(arguments).await,
         Command::Worker(WorkerCommand::Config { consumer, edge }) => workers::config(global, &consumer, &edge).await,

@@ -1,8 +1,8 @@
 //! Tells server commands from those of the client. Both builds dispatch by this list.
 
 use cli_core::{
-    AuditCommand, BackupCommand, ClusterCommand, Command, ConfigCommand, NodeCommand, ServerCommand, TokenCommand,
-    WorkerCommand,
+    AuditCommand, BackupCommand, ClusterCommand, Command, ConfigCommand, KeyCommand, NodeCommand, RotateCommand,
+    ServerCommand, TokenCommand, WorkerCommand,
 };
 
 /// Returns the machine on which a server command belongs, or `None` for a command of the client.
@@ -34,6 +34,7 @@ pub(crate) fn find_machine(command: &Command) -> Option<&'static str> {
         Command::Dev(_)
         | Command::Server(ServerCommand::Gateway(_))
         | Command::Token(TokenCommand::Recover { .. })
+        | Command::Key(KeyCommand::Rotate(RotateCommand::Recovery(_)))
         | Command::Cluster(ClusterCommand::TakeOver(_))
         | Command::Audit(AuditCommand::Verify(_))
         | Command::Backup(BackupCommand::Verify(_)) => Some("any Linux machine"),

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use backup::{CheckedBackup, OpenedBackup, Origin};
 use cli_core::{BackupRestore, BackupSave, BackupVerify, Failure, Global, Output, failed, misused};
 use keeper::{KeyName, KeyStore};
-use restore::{choose_origin, directory, explain_rejection, is_stdin, open_backup};
+use restore::{choose_origins, directory, explain_rejection, is_stdin, open_backup};
 use runtime::config;
 use seal::{NodeKeyPair, RecoveryKey};
 use serde::Serialize;
@@ -107,12 +107,12 @@ fn verify(global: &Global, arguments: &BackupVerify) -> Result<(), Failure> {
         return print(out, &report(path, checked, None, Origin::Unproven));
     };
 
-    let origin =
-        choose_origin(arguments.signers.as_deref(), arguments.trust_archive, key.recovery()).map_err(to_failure)?;
-    let opened = backup::open(open_backup(path).map_err(to_failure)?, key.pair(), origin).map_err(reject)?;
+    let origins =
+        choose_origins(arguments.signers.as_deref(), arguments.trust_archive, key.recovery()).map_err(to_failure)?;
+    let opened = backup::open_from_any(open_backup(path).map_err(to_failure)?, key.pair(), &origins).map_err(reject)?;
     let epochs = backup::key_epochs(&opened, key.pair()).map_err(reject)?;
 
-    let OpenedBackup { checked, contents, opened_as, anchor, .. } = opened;
+    let OpenedBackup { checked, contents, opened_as, anchor, origin, .. } = opened;
     let contents = ContentsReport {
         accounts: contents.accounts,
         stores: contents.stores,
@@ -144,9 +144,9 @@ fn verify_directory(out: Output, arguments: &BackupVerify, key: Option<&Decrypti
     let Some(DecryptionKey::Recovery(recovery)) = key else {
         return Err(Failure::usage("to verify a directory, add --recovery-key-file"));
     };
-    let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))
-        .map_err(to_failure)?;
-    let request = directory::Request { dir: &arguments.file, recovery, origin, at: None };
+    let origins =
+        &choose_origins(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery)).map_err(to_failure)?;
+    let request = directory::Request { dir: &arguments.file, recovery, origins, at: None };
     let found = directory::select(&request).map_err(failed)?;
     if !found.skipped.is_empty() {
         return Err(Failure::failed(found.skipped.join("\n  ")));
@@ -242,10 +242,10 @@ enum DecryptionKey {
 }
 
 impl DecryptionKey {
-    /// For the recovery key, returns its public signing key, which can prove the backup's origin.
-    fn recovery(&self) -> Option<[u8; 32]> {
+    /// Only the recovery key can prove the backup's origin.
+    fn recovery(&self) -> Option<&RecoveryKey> {
         match self {
-            Self::Recovery(key) => Some(key.public().signing),
+            Self::Recovery(key) => Some(key),
             Self::Node(_) => None,
         }
     }

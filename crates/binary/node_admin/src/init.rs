@@ -4,31 +4,28 @@
 //! context, so a cluster can never start with keys that nobody holds. After an interruption, empty the data directory
 //! and start over.
 
-use std::io::{self, IsTerminal};
-
 use anyhow::{Context as _, Result, bail};
-use cli_core::{ClusterInit, Context, Contexts, Destination, Failure, Global, Output, failed, misused};
+use cli_core::{ClusterInit, Context, Contexts, Failure, Global, Output, failed, misused};
 use enrol::identity::{NewCluster, bootstrap_cluster, describe_keepers, require_working_keepers};
 use enrol::{Layout, certificates_pem};
 use keeper::KeyStore;
 use runtime::config::{self, ControlConfig};
-use seal::{OperatorToken, RecoveryKey};
+use seal::OperatorToken;
+
+use crate::key_files::KeyDelivery;
 
 const DEFAULT_CONTEXT: &str = "default";
 
 pub async fn run(global: &Global, arguments: &ClusterInit) -> Result<(), Failure> {
     let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
     let name = global.context.clone().unwrap_or_else(|| DEFAULT_CONTEXT.to_owned());
-    let mut plan =
-        Plan { config: &config, arguments, recovery_file: None, name: &name, account: global.account.clone() };
+    let delivery = KeyDelivery::choose(arguments.recovery_key_file.as_deref(), "--recovery-key-file")?;
+    let out = delivery.choose_output(Output::new(global));
+    let plan = Plan { config: &config, arguments, delivery, name: &name, global };
 
     plan.check().map_err(misused)?;
     let store = KeyStore::control(&config);
     require_working_keepers(&store).await.map_err(failed)?;
-
-    plan.recovery_file =
-        arguments.recovery_key_file.as_deref().map(|path| Destination::choose(path, None)).transpose()?;
-    let out = plan.recovery_file.as_ref().map_or(Output::new(global), |file| file.choose_output(Output::new(global)));
 
     Box::pin(plan.execute(store, out)).await.map_err(|error| {
         Failure::failed(format!(
@@ -41,9 +38,9 @@ pub async fn run(global: &Global, arguments: &ClusterInit) -> Result<(), Failure
 struct Plan<'a> {
     config: &'a ControlConfig,
     arguments: &'a ClusterInit,
-    recovery_file: Option<Destination>,
+    delivery: KeyDelivery,
     name: &'a str,
-    account: Option<String>,
+    global: &'a Global,
 }
 
 impl Plan<'_> {
@@ -68,12 +65,6 @@ impl Plan<'_> {
             );
         }
 
-        if self.arguments.recovery_key_file.is_none() && !io::stdout().is_terminal() {
-            bail!(
-                "the recovery key is shown only once: run this command in a terminal, or save the key to a file \
-                 with --recovery-key-file"
-            );
-        }
         if self.config.listen.grpc.port() == 0 && self.config.listen.advertise.is_none() {
             bail!("listen.grpc has port 0: choose a fixed port so that other nodes can connect");
         }
@@ -92,7 +83,7 @@ impl Plan<'_> {
         let had_root = self.config.keys.root.exists();
         let new = bootstrap_cluster(self.config)?;
 
-        self.deliver_recovery_key(&new.recovery, out)?;
+        self.delivery.deliver(&new.recovery, self.global)?;
         let is_current =
             self.save_context(&new.operator, certificates_pem([new.bootstrap.authority_certificate.as_slice()]))?;
 
@@ -108,23 +99,6 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// Gives the recovery key to the operator. This happens only once.
-    fn deliver_recovery_key(&self, recovery: &RecoveryKey, out: Output) -> Result<()> {
-        let text = recovery.text();
-        if let Some(destination) = &self.recovery_file {
-            let mut file = destination.open()?;
-            file.write(format!("{}\n", text.expose()).as_bytes())?;
-            return Ok(file.finish()?);
-        }
-
-        out.line(
-            "Recovery key, shown only once. Write it down and keep it offline: only this key can restore a lost \
-             cluster.\n",
-        )?;
-        out.line(&format!("    {}\n", text.expose()))?;
-        Ok(())
-    }
-
     /// Saves a context with the operator's token in a file that only the operator can read. Returns true if it is now
     /// the current context.
     fn save_context(&self, token: &OperatorToken, ca: String) -> Result<bool> {
@@ -132,7 +106,7 @@ impl Plan<'_> {
             control: self.config.advertise().to_string(),
             ca,
             token: token.text().expose().to_owned(),
-            account: self.account.clone(),
+            account: self.global.account.clone(),
             ..Context::default()
         };
 
@@ -173,7 +147,7 @@ impl Plan<'_> {
                 ))?;
             }
         }
-        if let Some(file) = &self.recovery_file {
+        if let KeyDelivery::File(file) = &self.delivery {
             out.line(&format!("recovery   {file}: move it offline. Only this key can restore a lost cluster"))?;
         }
 

@@ -1,8 +1,11 @@
-//! Reads the key files given on the command line.
+//! Reads the key files given on the command line, and hands a new recovery key to the operator.
 
-use std::path::Path;
+use std::{
+    io::{self, IsTerminal, Write},
+    path::Path,
+};
 
-use cli_core::{Failure, Global};
+use cli_core::{Destination, Failure, Global, Output, failed};
 use restore::is_stdin;
 use runtime::SecretFileError;
 use seal::RecoveryKey;
@@ -16,7 +19,7 @@ pub fn read_recovery_key(file: Option<&Path>, global: &Global) -> Result<Recover
     };
 
     let text = cli_core::value::decode("recovery key", &text)?;
-    RecoveryKey::parse(text.trim()).map_err(|error| Failure::usage(error.to_string()))
+    RecoveryKey::parse(&text).map_err(|error| Failure::usage(error.to_string()))
 }
 
 /// Reads a file that only its owner may read.
@@ -26,4 +29,69 @@ pub(crate) fn read_key_file(what: &str, file: &Path) -> Result<Zeroizing<Vec<u8>
         _ => Failure::usage(types::with_causes(&error)),
     });
     read.map(Zeroizing::new)
+}
+
+/// How a new recovery key reaches the operator.
+pub enum KeyDelivery {
+    Terminal,
+    File(Destination),
+}
+
+impl KeyDelivery {
+    const ATTEMPTS: usize = 3;
+
+    /// `option` is the name of the option that has given `file`.
+    pub fn choose(file: Option<&Path>, option: &str) -> Result<Self, Failure> {
+        match file {
+            Some(file) => Destination::choose(file, None).map(Self::File),
+            None if io::stdin().is_terminal() && io::stderr().is_terminal() => Ok(Self::Terminal),
+            None => Err(Failure::usage(format!(
+                "the recovery key is shown only once: run this command in a terminal, or add `{option} FILE` with a \
+                 place that is not on a node's disk, or `{option} -` for stdout"
+            ))),
+        }
+    }
+
+    /// Returns where to print the command's summary.
+    pub fn choose_output(&self, out: Output) -> Output {
+        match self {
+            Self::Terminal => out,
+            Self::File(file) => file.choose_output(out),
+        }
+    }
+
+    /// Returns once the key is durable, or the operator has entered it again.
+    pub fn deliver(&self, key: &RecoveryKey, global: &Global) -> Result<(), Failure> {
+        let text = key.text();
+        if let Self::File(destination) = self {
+            let mut file = destination.open()?;
+            file.write(Zeroizing::new([text.expose(), "\n"].concat()).as_bytes())?;
+            return file.finish();
+        }
+
+        let words = if text.expose().contains(' ') { ", with all its words" } else { "" };
+        let show = |line: std::fmt::Arguments<'_>| writeln!(io::stderr(), "{line}").map_err(failed);
+        show(format_args!(
+            "Recovery key, shown only once. Only it can restore a lost cluster. Store it off this machine{words}:\n\n    \
+             {}\n\nTo continue, enter it from where you have stored it.",
+            text.expose()
+        ))?;
+        for _ in 0..Self::ATTEMPTS {
+            let entered = cli_core::value::read(None, "recovery key", global.timeout)?;
+            if cli_core::value::decode("recovery key", &entered)?.split_whitespace().eq(text.expose().split(' ')) {
+                return Ok(());
+            }
+            show(format_args!("That is not the key above."))?;
+        }
+        Err(Failure::failed("the key was not entered again, so it is not used: discard it"))
+    }
+}
+
+impl std::fmt::Display for KeyDelivery {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Terminal => f.write_str("the terminal"),
+            Self::File(file) => file.fmt(f),
+        }
+    }
 }

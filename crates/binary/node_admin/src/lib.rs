@@ -11,6 +11,7 @@
 //! | `backup save` and `audit export` with `--from-data` | [`backups`] and [`audit`], which use `stopped` |
 //! | `cluster take-over` | [`take_over`] |
 //! | `token recover` | [`recover`] |
+//! | `key rotate recovery` | [`rotate_recovery`] |
 //!
 //! **Invariant**: the recovery key never leaves the machine on which the command runs.
 
@@ -20,8 +21,9 @@ mod blocking;
 mod failure;
 pub mod init;
 pub mod keepers;
-mod key_files;
+pub mod key_files;
 pub mod leave;
 pub mod recover;
+pub mod rotate_recovery;
 mod stopped;
 pub mod take_over;

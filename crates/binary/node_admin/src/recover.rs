@@ -9,7 +9,7 @@ use std::{
 use cli_core::{Failure, Global, Session, deliver_new_token, value};
 use client::{Client, Config, Tls};
 use runtime::{OsEntropy, RealClock};
-use seal::OperatorToken;
+use seal::{OperatorToken, RecoveryKey};
 use seams::{Clock, Entropy};
 use state::{AccessStatement, Statement};
 use types::{Hash, TokenId};
@@ -37,7 +37,7 @@ pub async fn run(
     let expires = now.plus(LIFETIME);
 
     let statement = AccessStatement { token: id, hash, expires, signed: now };
-    let request = internal::RecoverRequest {
+    let sign = |key: &RecoveryKey| internal::RecoverRequest {
         token_id: id.as_bytes().to_vec().into(),
         token_hash: hash.as_bytes().to_vec().into(),
         expires_ms: expires.get(),
@@ -56,7 +56,16 @@ pub async fn run(
         None => session.control()?,
         Some((control, ca_file)) => connect_without_context(global, control, &ca_file)?,
     };
-    client.recover_access(request).await?;
+    let mut result = client.recover_access(sign(&key)).await;
+    // A replacement may have been interrupted before it reached the cluster.
+    if let Some(former) = key.with_former().nth(1)
+        && result.as_ref().is_err_and(|error| error.kind() == wire::ErrorKind::Unauthenticated)
+        && let Ok(reply) = client.recover_access(sign(former)).await
+    {
+        session.out.warn("the cluster still has your former key: run `cinnabar key rotate recovery` again");
+        result = Ok(reply);
+    }
+    result?;
     deliver_new_token(&session, None, async { Ok(reply) }).await
 }
 

@@ -49,7 +49,7 @@ pub use environment::{EnvironmentCommand, EnvironmentSet, PlaceArgs};
 pub use exec::{EdgeArgs, ExecArgs, NameArgs, OnChange, RenderArgs};
 pub use issuers::{IssuerCommand, IssuerCreate, IssuerOptions, LoginArgs, RuleCommand, RuleCreate};
 pub use keeper::{KeeperCommand, KeeperPkcs11};
-pub use key::{DomainCommand, KeyCommand, KeySettings, RotateCommand, RotateKek, RotateRoot};
+pub use key::{DomainCommand, KeyCommand, KeySettings, RotateCommand, RotateKek, RotateRecovery, RotateRoot};
 pub use level::{LevelArgs, LevelCommand};
 pub use nodes::{JoinTokenCommand, NodeCommand, NodeKind};
 pub use roles::{Permission, RoleCommand, TokenCommand};

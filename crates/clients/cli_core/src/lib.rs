@@ -49,9 +49,9 @@ pub use grammar::{
     KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings, LevelArgs, LevelCommand, LoginArgs, LookupArgs, MachineArgs,
     NameArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, PlaceArgs, PlanArgs, QuotaCommand, QuotaSet,
     References, RemoteArgs, RenderArgs, ReviewArgs, RoleCommand, RollbackTarget, RolloutCommand, RotateCommand,
-    RotateKek, RotateRoot, RotatorCommand, RotatorRunArgs, RuleCommand, RuleCreate, SecretArgs, SecretCommand,
-    SecretsStoreCommand, ServerArgs, ServerCommand, SourceArgs, StagingArgs, SteerArgs, StoreCommand, TakeOver,
-    TokenCommand, TreeArgs, UnbindArgs, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
+    RotateKek, RotateRecovery, RotateRoot, RotatorCommand, RotatorRunArgs, RuleCommand, RuleCreate, SecretArgs,
+    SecretCommand, SecretsStoreCommand, ServerArgs, ServerCommand, SourceArgs, StagingArgs, SteerArgs, StoreCommand,
+    TakeOver, TokenCommand, TreeArgs, UnbindArgs, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use near_names::suggest_near_names;

@@ -12,13 +12,13 @@ use crate::{
 };
 
 /// Returns the state with the records that `keep` accepts, and those that prove its origin. `keep` gets the records in
-/// key order, before they are authenticated. One of `origins` must hold.
+/// key order, before they are authenticated. One of `origins` must hold. Also returns the index of the first that does.
 pub fn open_excerpt(
     mut reader: BackupReader<impl Read>,
     key: &BackupKey,
     origins: &[Origin],
     keep: &mut dyn FnMut(&Key, &[u8]) -> bool,
-) -> Result<State, BackupError> {
+) -> Result<(State, usize), BackupError> {
     use Keyspace::{AuditHead, Generation, Head, Node, Recovery, Settings, SignerSet};
 
     let mut records = Vec::new();
@@ -31,7 +31,9 @@ pub fn open_excerpt(
     })?;
 
     let state = State::from_some_records(records)?;
-    let proofs = origins.iter().map(|origin| authenticate(&state, reader.header(), reader.signed(), *origin));
-    proofs.reduce(Result::or).ok_or(BackupError::Differs { what: "origin" })??;
-    Ok(state)
+    let prove =
+        |(index, origin): (_, &Origin)| authenticate(&state, reader.header(), reader.signed(), *origin).map(|_| index);
+    let index =
+        origins.iter().enumerate().map(prove).reduce(Result::or).ok_or(BackupError::Differs { what: "origin" })??;
+    Ok((state, index))
 }

@@ -88,7 +88,8 @@ pub use read::{BackupReader, Chunk};
 pub use seal::Recipient;
 use seal::SealError;
 pub use verify::{
-    CheckedBackup, Contents, KeyEpochs, OpenedBackup, Origin, check, key_epochs, open, open_with, unwrap_backup_key,
+    CheckedBackup, Contents, KeyEpochs, OpenedBackup, Origin, check, key_epochs, open, open_from_any, open_with,
+    unwrap_backup_key,
 };
 pub use write::{Draft, Identity, Sign, Sink};
 

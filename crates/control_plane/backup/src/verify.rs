@@ -84,9 +84,14 @@ pub struct OpenedBackup {
 /// # Errors
 /// [`BackupError`]: every variant except [`BackupError::NoSigner`] is possible.
 pub fn open(source: impl Read, key: &NodeKeyPair, origin: Origin) -> Result<OpenedBackup, BackupError> {
+    open_from_any(source, key, &[origin])
+}
+
+/// Like [`open`]. One of `origins` must hold.
+pub fn open_from_any(source: impl Read, key: &NodeKeyPair, origins: &[Origin]) -> Result<OpenedBackup, BackupError> {
     let reader = BackupReader::open(source)?;
     let unwrapped = unwrap_backup_key(reader.header(), key)?;
-    open_with(reader, unwrapped, &[origin])
+    open_with(reader, unwrapped, origins)
 }
 
 /// Like [`open`], with the result of [`unwrap_backup_key`]. One of `origins` must hold.

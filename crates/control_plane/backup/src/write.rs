@@ -116,7 +116,10 @@ impl Draft {
             records_hash: hash.finish(),
             saved_by: identity.node,
             software: concat!("cinnabar ", env!("CARGO_PKG_VERSION")).to_owned(),
-            envelopes: recipients(state)?.into_iter().map(envelope).collect::<Result<_, BackupError>>()?,
+            envelopes: recipients(state, identity.node)?
+                .into_iter()
+                .map(envelope)
+                .collect::<Result<_, BackupError>>()?,
         };
 
         // Encode and sign the header.
@@ -166,12 +169,16 @@ impl Draft {
     }
 }
 
-/// Lists the control nodes that are not revoked, and the recovery key if the cluster has one.
-fn recipients(state: &State) -> Result<Vec<(Recipient, NodePublicKey)>, BackupError> {
+/// Lists the control nodes that are not revoked, and the recovery key if the cluster has one. Leaves out another node
+/// whose keys a former recovery key can open.
+fn recipients(state: &State, saver: NodeId) -> Result<Vec<(Recipient, NodePublicKey)>, BackupError> {
+    let exposed =
+        state.recovery_job()?.map(|job| state.list_nodes_with_old_keys(&job)).transpose()?.unwrap_or_default();
     let mut recipients = Vec::new();
     for node in state.each_node() {
         let (node, record) = node?;
-        if record.is_active_control() && !record.envelope_key.is_empty() {
+        if record.is_active_control() && !record.envelope_key.is_empty() && (node == saver || !exposed.contains(&node))
+        {
             recipients.push((Recipient::Node(node), NodePublicKey::decode(&record.envelope_key)?));
         }
     }

@@ -7,6 +7,7 @@ pub(crate) mod exposure;
 pub(crate) mod jobs;
 pub(crate) mod keepers;
 pub(crate) mod recipients;
+pub(crate) mod recovery_key;
 mod reseal;
 pub(crate) mod retire;
 pub(crate) mod root_key;

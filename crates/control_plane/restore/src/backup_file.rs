@@ -7,6 +7,7 @@ use std::{
 };
 
 use backup::{BackupError, Origin};
+use seal::RecoveryKey;
 use types::Hash;
 
 use crate::error::RestoreError;
@@ -45,20 +46,28 @@ pub fn explain_rejection(path: &Path, error: &BackupError) -> RestoreError {
 
 /// Chooses how to verify which cluster a backup came from: by the hash of the first signer set if given, otherwise by
 /// the recovery key. Without the hash, the origin is not verified if the caller trusts the file or has no recovery key.
-pub fn choose_origin(signers: Option<&str>, trusted: bool, recovery: Option<[u8; 32]>) -> Result<Origin, RestoreError> {
+///
+/// The origins of a recovery key are in the order of its words, newest first.
+pub fn choose_origins(
+    signers: Option<&str>,
+    trusted: bool,
+    recovery: Option<&RecoveryKey>,
+) -> Result<Vec<Origin>, RestoreError> {
     let malformed = |_| {
         RestoreError::usage(
             "--signers: expected a hash of 64 hex digits, as printed by `cluster init` and `backup save`",
         )
     };
 
-    match (signers, recovery) {
+    Ok(match (signers, recovery) {
         // Trust only the given hash. In particular, do not trust a recovery key named by the backup itself.
-        (Some(text), _) => Ok(Origin::Signers(feed::Anchor {
+        (Some(text), _) => vec![Origin::Signers(feed::Anchor {
             first_signer_set: text.parse::<Hash>().map_err(malformed)?,
             recovery: None,
-        })),
-        (None, Some(recovery)) if !trusted => Ok(Origin::RecoveryKey(recovery)),
-        (None, _) => Ok(Origin::Unproven),
-    }
+        })],
+        (None, Some(recovery)) if !trusted => {
+            recovery.with_former().map(|key| Origin::RecoveryKey(key.public().signing)).collect()
+        }
+        (None, _) => vec![Origin::Unproven],
+    })
 }

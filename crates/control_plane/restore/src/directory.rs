@@ -25,7 +25,7 @@ use types::UnixMillis;
 
 pub(crate) use self::audit_chain::AuditChain;
 use self::{ancestry::find_conflict, audit_chain::AuditFiles};
-use crate::source::Source;
+use crate::source::{FORMER_KEY, Source};
 
 /// Deep enough for the directories of several voters side by side.
 const DEPTH_MAX: usize = 3;
@@ -38,12 +38,15 @@ struct Saved {
     header: Header,
     state: State,
     audit: AuditHeadRecord,
+    /// The index of the first origin that proves it.
+    origin: usize,
 }
 
 pub struct Request<'a> {
     pub dir: &'a Path,
     pub recovery: &'a RecoveryKey,
-    pub origin: Origin,
+    /// One of these must prove a backup. Those of newer recovery keys come first.
+    pub origins: &'a [Origin],
     pub at: Option<UnixMillis>,
 }
 
@@ -60,7 +63,8 @@ pub fn select(request: &Request<'_>) -> Result<Selection> {
     let mut paths = Vec::new();
     let mut skipped = Vec::new();
     list_files(request.dir, DEPTH_MAX, &mut paths, &mut skipped)?;
-    let all = read_backups(request, &paths, &mut skipped)?;
+    let mut locked = Vec::new();
+    let all = read_backups(request, &paths, &mut skipped, &mut locked)?;
     let files = AuditFiles::read(&paths, request.recovery, &mut skipped);
     paths.retain(|path| has_extension(path, "cblog"));
 
@@ -76,6 +80,18 @@ pub fn select(request: &Request<'_>) -> Result<Selection> {
     }
 
     let replayed = replay(request, newest, &paths, None)?;
+    locked.retain(|(_, header)| {
+        header.cluster == newest.header.cluster && (header.position, header.applied) > newest.progress()
+    });
+    let locked_log = replayed.unusable.iter().filter(|(_, error)| matches!(error, BackupError::NotForThisKey { .. }));
+    if let Some(path) = locked.iter().map(|(path, _)| path).chain(locked_log.map(|(path, _)| path)).next() {
+        bail!(
+            "this recovery key has been replaced: it does not open {}, which is later than {}. Use the newest key. \
+             If you have not replaced the key, move the files that it does not open out of the directory",
+            path.display(),
+            newest.path.display()
+        );
+    }
     skipped.extend(replayed.unusable.iter().map(|(path, error)| describe_skipped(path, error)));
     if let Some((path, time)) = &replayed.unreached {
         let time = runtime::date(time.get());
@@ -92,6 +108,7 @@ pub fn select(request: &Request<'_>) -> Result<Selection> {
     files.add_later_revocations(&source.state, request.recovery, &mut source.terms)?;
     source.terms.is_incomplete |= replayed.unreached.is_some();
     source.terms.notes.extend(skipped.iter().cloned());
+    source.terms.notes.extend((newest.origin > 0).then(|| FORMER_KEY.to_owned()));
     let known_until = source.state.last_time();
 
     if let Some(at) = request.at {
@@ -113,7 +130,7 @@ pub fn select(request: &Request<'_>) -> Result<Selection> {
 fn replay(request: &Request<'_>, saved: &Saved, log: &[PathBuf], until: Option<UnixMillis>) -> Result<Replayed> {
     let key = request.recovery.opening();
     let file = BufReader::new(File::open(&saved.path)?);
-    let opened = backup::open(file, key, request.origin).with_context(|| saved.path.display().to_string())?;
+    let opened = backup::open_from_any(file, key, request.origins).with_context(|| saved.path.display().to_string())?;
 
     let mut replayed =
         backup::replay_log(opened.state, log, &mut |header| Ok(backup::unwrap_backup_key(header, key)?.1), until);
@@ -148,14 +165,21 @@ fn has_extension(path: &Path, extension: &str) -> bool {
     path.extension().is_some_and(|own| own.eq_ignore_ascii_case(extension))
 }
 
-/// Returns the backups in the order of their positions.
-fn read_backups(request: &Request<'_>, paths: &[PathBuf], skipped: &mut Vec<String>) -> Result<Vec<Saved>> {
+/// Returns the backups in the order of their positions. Adds those that the key does not open to `locked`.
+fn read_backups(
+    request: &Request<'_>,
+    paths: &[PathBuf],
+    skipped: &mut Vec<String>,
+    locked: &mut Vec<(PathBuf, Header)>,
+) -> Result<Vec<Saved>> {
     let mut all = Vec::new();
     for path in paths.iter().filter(|path| has_extension(path, "cbsnap")) {
         match read_backup(request, path) {
             Ok(saved) => all.push(saved),
-            // Another cluster shares the directory.
-            Err(BackupError::NotForThisKey { .. }) => {}
+            // Another cluster shares the directory, or the key has been replaced.
+            Err(BackupError::NotForThisKey { .. }) => {
+                locked.push((path.clone(), BackupReader::open(File::open(path)?)?.header().clone()));
+            }
             Err(
                 error @ (BackupError::Newer { .. }
                 | BackupError::Io { .. }
@@ -179,10 +203,10 @@ fn read_backup(request: &Request<'_>, path: &Path) -> Result<Saved, BackupError>
     let reader = BackupReader::open(File::open(path).map_err(BackupError::io("open"))?)?;
     let header = reader.header().clone();
     let (_, key) = backup::unwrap_backup_key(&header, request.recovery.opening())?;
-    let state = backup::open_excerpt(reader, &key, &[request.origin], &mut |key, _| {
+    let (state, origin) = backup::open_excerpt(reader, &key, request.origins, &mut |key, _| {
         matches!(key.keyspace(), Some(FormerNode | TimeReset | Trust))
     })?;
-    Ok(Saved { path: path.to_owned(), header, audit: state.audit_head()?, state })
+    Ok(Saved { path: path.to_owned(), header, audit: state.audit_head()?, state, origin })
 }
 
 impl Saved {

@@ -33,9 +33,13 @@ impl Witnessed {
         {
             Anchor::from_signer_set(cluster, &restored.first_signer_set()?.ok_or_else(missing)?)
         } else {
-            feed::anchor_by_recovery_key(state, cluster, restored.recovery()?.ok_or_else(missing)?.signing_key)?
+            // A former key has signed an older generation, whose replica cannot displace anything.
+            let oldest = restored.recovery_links()?.list_former_keys().next_back();
+            let present = restored.recovery()?.ok_or_else(missing)?.signing_key;
+            let key = oldest.filter(|_| state.generation() < restored.generation()).unwrap_or(present);
+            feed::anchor_by_recovery_key(state, cluster, key)?
         };
-        let anchor = Some(Anchor { recovery: restored.recovery()?.map(|record| record.signing_key), ..anchor });
+        let anchor = Some(anchor);
         feed::verify_signed(state, cluster, anchor, "replica", &replica.signed)?;
 
         let verify =

@@ -15,7 +15,10 @@ use state::{
 };
 use types::{ClusterId, KekEpoch, KeyDomain, LogIndex, NodeId, Position, Revision, UnixMillis};
 
-use crate::withdrawals::{Withdrawals, hold_domain};
+use crate::{
+    recovery_key::InstalledKey,
+    withdrawals::{Withdrawals, hold_domain},
+};
 
 /// The number of envelopes for edges, at about 0.1 ms each. The leader makes the others later.
 const EDGE_ENVELOPES_MAX: usize = 3000;
@@ -24,6 +27,7 @@ pub(crate) struct Inputs<'a> {
     pub(crate) node: NewNode,
     pub(crate) signing_key: [u8; 32],
     pub(crate) root: Option<&'a FileRoot>,
+    pub(crate) recovery: InstalledKey,
     /// The operator token of the restore, with its hash.
     pub(crate) token: ([u8; 32], OperatorTokenRecord),
     /// The highest position that an edge is known to have.
@@ -69,6 +73,7 @@ pub(crate) fn list_open_epochs(state: &State) -> Result<Vec<KekEpochRecord>> {
 impl Unsigned {
     pub(crate) fn new(state: State, mut inputs: Inputs<'_>, withdrawals: &Withdrawals) -> Result<Self> {
         let mut writes = std::mem::take(&mut inputs.writes);
+        writes.extend(inputs.recovery.list_writes(&state, inputs.node.id, inputs.token.0)?);
         writes.extend(wrap_keks(&state, &inputs, withdrawals)?);
         if inputs.root.is_some() && state.root_key_retired()?.is_some() {
             // The cluster uses a root key file again. A node with a keeper retires the file by itself.
@@ -186,7 +191,7 @@ fn list_commands(state: &State, withdrawals: &Withdrawals, keeps_edges: bool) ->
     Ok(commands)
 }
 
-/// Wraps each KEK for the new node, and replaces the active ones.
+/// Wraps each KEK for the new node and the recovery key, and replaces the active ones.
 fn wrap_keks(state: &State, inputs: &Inputs<'_>, withdrawals: &Withdrawals) -> Result<Vec<Write>> {
     let mut wrapper = Wrapper { state, inputs, cluster: find_cluster(state)?, writes: Vec::new() };
     let epochs = list_open_epochs(state)?;
@@ -200,7 +205,7 @@ fn wrap_keks(state: &State, inputs: &Inputs<'_>, withdrawals: &Withdrawals) -> R
             epoch.n,
             epoch.domain
         );
-        wrapper.wrap_for_node(epoch, &kek)?;
+        wrapper.wrap_for_owners(epoch, &kek)?;
     }
 
     let mut edges = Vec::new();
@@ -259,7 +264,7 @@ impl Wrapper<'_> {
         self.writes.push(Write { key: key.encode(), value: Some(EnvelopeRecord { bytes }.encode()) });
     }
 
-    fn wrap_for_node(&mut self, epoch: &KekEpochRecord, kek: &Kek) -> Result<()> {
+    fn wrap_for_owners(&mut self, epoch: &KekEpochRecord, kek: &Kek) -> Result<()> {
         let node = &self.inputs.node;
         let bytes = seal::seal_envelope(
             &OsEntropy,
@@ -274,6 +279,14 @@ impl Wrapper<'_> {
             let bytes = root.wrap_kek(&OsEntropy, &self.name(epoch), kek)?.as_bytes().to_vec();
             self.put_envelope(epoch, EnvelopeHolder::Root(root.root_key_id()), bytes);
         }
+
+        let recovery = NodePublicKey::decode(&self.inputs.recovery.key.envelope_key)?;
+        let bytes = seal::seal_envelope(&OsEntropy, &self.name(epoch), Recipient::Recovery, &recovery, kek)?;
+        if self.state.has_recovery_copies()? {
+            let key = TypedKey::RecoveryEnvelope { domain: epoch.domain.clone(), epoch: epoch.n }.encode();
+            self.writes.push(Write { key, value: Some(EnvelopeRecord { bytes: bytes.clone() }.encode()) });
+        }
+        self.put_envelope(epoch, EnvelopeHolder::Recovery, bytes);
         Ok(())
     }
 
@@ -288,16 +301,7 @@ impl Wrapper<'_> {
         };
         epoch.commitment = *seal::commitment(&self.name(&epoch), &kek)?.as_bytes();
         self.put_epoch(&epoch);
-        self.wrap_for_node(&epoch, &kek)?;
-
-        let recovery = self.state.recovery()?.context("the cluster has no recovery key")?;
-        let recovery = NodePublicKey::decode(&recovery.envelope_key)?;
-        let bytes = seal::seal_envelope(&OsEntropy, &self.name(&epoch), Recipient::Recovery, &recovery, &kek)?;
-        if self.state.has_recovery_copies()? {
-            let key = TypedKey::RecoveryEnvelope { domain: domain.clone(), epoch: epoch.n }.encode();
-            self.writes.push(Write { key, value: Some(EnvelopeRecord { bytes: bytes.clone() }.encode()) });
-        }
-        self.put_envelope(&epoch, EnvelopeHolder::Recovery, bytes);
+        self.wrap_for_owners(&epoch, &kek)?;
 
         for (edge, key) in edges {
             if self.state.domains_of_node(*edge)?.contains(domain) {

@@ -19,6 +19,7 @@ mod generation;
 pub mod hold;
 mod names;
 mod new_node;
+mod recovery_key;
 mod source;
 pub mod stopped;
 pub mod take_over;
@@ -28,10 +29,11 @@ use std::path::PathBuf;
 
 use types::UnixMillis;
 
-pub use backup_file::{choose_origin, explain_rejection, is_stdin, open_backup};
+pub use backup_file::{choose_origins, explain_rejection, is_stdin, open_backup};
 pub use error::RestoreError;
 pub use evidence::Witnessed;
 pub use new_node::{Outcome, check_destination, run};
+pub use recovery_key::sign_link;
 
 /// What to restore, and how. Each field is the option of `backup restore` with the same name.
 pub struct Options {

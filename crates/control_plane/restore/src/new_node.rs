@@ -35,6 +35,7 @@ use crate::{
     generation::{Begun, Inputs, Unsigned, find_cluster, list_open_epochs},
     hold::{self, Hold, Voucher},
     names::list_keys,
+    recovery_key::InstalledKey,
     source::Source,
     withdrawals::Withdrawals,
 };
@@ -150,6 +151,7 @@ impl RestoredNode {
         let mut state = source.state.clone();
         let newest = source.newest();
         let cluster = find_cluster(&state)?;
+        let installed = InstalledKey::continue_to(newest, recovery)?;
         let now = RealClock::new().wall();
 
         // The random part keeps two restores of one backup from sharing an id.
@@ -217,6 +219,7 @@ impl RestoredNode {
             },
             signing_key: keys.signing.public(),
             root: root.as_ref(),
+            recovery: installed,
             token: (token.hash(), token_record),
             highest: newest.position(),
             keeps_edges: !is_clone,

@@ -2,7 +2,6 @@
 
 use std::{convert::identity, path::Path, sync::Arc};
 
-use anyhow::{Context, ensure};
 use backup::Origin;
 use bytes::Bytes;
 use runtime::RealDisk;
@@ -12,7 +11,7 @@ use storage::scripts::ScriptFiles;
 use types::Hash;
 
 use crate::{
-    Options, choose_origin,
+    Options, choose_origins,
     directory::{self, AuditChain, Request},
     error::{RestoreError, failed},
     explain_rejection,
@@ -20,6 +19,9 @@ use crate::{
     open_backup,
     stopped::{lock_data_dir, open_audit_log, replay_log, visit_audit_entries},
 };
+
+pub(crate) const FORMER_KEY: &str =
+    "only a former recovery key proves where this backup came from, so whoever has that key may have forged it";
 
 #[derive(Default)]
 pub(crate) struct Source {
@@ -37,23 +39,24 @@ pub(crate) struct Source {
 
 impl Source {
     pub(crate) fn open(options: &Options, recovery: &RecoveryKey) -> Result<Self, RestoreError> {
-        let origin = choose_origin(options.signers.as_deref(), options.trust_archive, Some(recovery.public().signing))?;
+        let origins = &choose_origins(options.signers.as_deref(), options.trust_archive, Some(recovery))?;
         let mut source = match (&options.file, &options.from_data) {
             (Some(dir), _) if dir.is_dir() => {
-                directory::select(&Request { dir, recovery, origin, at: options.at }).map_err(failed)?.source
+                directory::select(&Request { dir, recovery, origins, at: options.at }).map_err(failed)?.source
             }
             _ if options.at.is_some() => return Err(RestoreError::usage("--at needs a backup directory")),
             (Some(file), _) => {
-                let opened = backup::open(open_backup(file)?, recovery.opening(), origin)
+                let opened = backup::open_from_any(open_backup(file)?, recovery.opening(), origins)
                     .map_err(|error| explain_rejection(file, &error))?;
-                Self { state: opened.state, scripts: opened.scripts, ..Self::default() }
+                let mut source = Self { state: opened.state, scripts: opened.scripts, ..Self::default() };
+                source.terms.notes.extend((origins.first() != Some(&opened.origin)).then(|| FORMER_KEY.to_owned()));
+                source
             }
             (None, Some(dir)) => Self::read_data(dir)?,
             (None, None) => return Err(RestoreError::usage("name a backup directory or file, or use --from-data")),
         };
 
-        check_recovery_key(&source.state, recovery).map_err(failed)?;
-        if origin == Origin::Unproven {
+        if origins.contains(&Origin::Unproven) {
             let cluster = crate::generation::find_cluster(&source.state).map_err(failed)?;
             source.unproven_signers = source.state.first_signer_set().map_err(failed)?.map(|set| set.hash(cluster));
         }
@@ -98,21 +101,4 @@ impl Source {
         source.state = salvaged.state;
         Ok(source)
     }
-}
-
-/// Checks that this is the recovery key of the backup's cluster. Edges follow a new generation only if its statement is
-/// signed by the recovery key that they know.
-fn check_recovery_key(state: &State, recovery: &RecoveryKey) -> anyhow::Result<()> {
-    let public = recovery.public();
-    let record = state
-        .recovery()?
-        .context("the backup's cluster has no recovery key, so its edges would not trust a restored control node")?;
-
-    let is_same = record.signing_key == public.signing && record.envelope_key == public.opening.encode();
-    ensure!(
-        is_same,
-        "this is not the recovery key of the backup's cluster, so its edges would reject the restore: use the \
-         correct key"
-    );
-    Ok(())
 }

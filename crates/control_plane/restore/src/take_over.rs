@@ -22,6 +22,7 @@ use crate::{
     generation::{self, Inputs, Unsigned, find_cluster},
     hold::{FormerNode, Hold, Next, Voucher},
     names::{Names, list_keys},
+    recovery_key::InstalledKey,
     withdrawals::{ALWAYS, Withdrawals},
 };
 
@@ -92,14 +93,10 @@ pub struct Plan {
     trust_version: u32,
 }
 
-/// Whether a node's name says that it shares a machine with a control node of `state`. `init` and `join` name them so.
 fn is_beside_control_node(state: &Propagated, node: NodeId) -> bool {
-    let Ok(Some(own)) = state.node(node) else { return false };
-    let host = types::host_of_node(own.name.as_str());
-    let is_beside = |(_, other): (NodeId, NodeRecord)| {
-        other.is_active_control() && [other.name.as_str(), types::host_of_node(other.name.as_str())].contains(&host)
-    };
-    own.role != NodeRole::Control && state.each_node().flatten().any(is_beside)
+    state
+        .node(node)
+        .is_ok_and(|own| own.is_some_and(|own| own.role != NodeRole::Control && state.is_on_control_machine(&own)))
 }
 
 /// The replicas that count, oldest first.
@@ -568,6 +565,7 @@ pub struct Prepared {
     unsigned: Unsigned,
     node: NewNode,
     former_nodes: Vec<FormerNode>,
+    recovery_key: [u8; 32],
 }
 
 impl Plan {
@@ -627,10 +625,13 @@ impl Plan {
             let name = KekName { cluster, domain: &epoch.domain, epoch: epoch.n };
             Ok(seal::open_envelope(&name, id, keys.envelope, &envelope)?)
         };
+        let recovery = InstalledKey::read(held)?;
+        let recovery_key = recovery.key.signing_key;
         let inputs = Inputs {
             node: node.clone(),
             signing_key,
             root: keys.root,
+            recovery,
             token: (hold.token(), token),
             highest: self.highest,
             keeps_edges: true,
@@ -645,7 +646,7 @@ impl Plan {
         let mut statements = vec![generation.signing_bytes(), voucher.signing_bytes()];
         statements.extend(self.former_nodes.iter().map(|(_, statement)| statement.signing_bytes()));
         let former_nodes = self.former_nodes.into_iter().map(|(node, _)| node).collect();
-        Ok(Prepared { report: self.report, statements, unsigned, node, former_nodes })
+        Ok(Prepared { report: self.report, statements, unsigned, node, former_nodes, recovery_key })
     }
 
     /// Marks the CA as exposed, because each former control node could decrypt its key. The node then replaces it.
@@ -663,14 +664,13 @@ impl Plan {
 impl Prepared {
     /// Returns the first position of the new generation, and the hash of its signer set.
     pub fn commit(&self, hold: &Hold, signatures: &[[u8; 64]]) -> Result<(Position, Hash)> {
-        let recovery = hold.restored.recovery()?.context("the cluster has no recovery key")?.signing_key;
         let is_valid =
-            |(bytes, signature): (&Vec<u8>, &[u8; 64])| feed::is_valid_signature(&recovery, bytes, signature);
+            |(bytes, signature): (&Vec<u8>, &[u8; 64])| feed::is_valid_signature(&self.recovery_key, bytes, signature);
         let (true, [generation, voucher, replacements @ ..]) = (
             signatures.len() == self.statements.len() && self.statements.iter().zip(signatures).all(is_valid),
             signatures,
         ) else {
-            anyhow::bail!("the cluster's recovery key has not signed this plan");
+            anyhow::bail!("the recovery key of the restore has not signed this plan");
         };
 
         let begun = self.unsigned.begin(|_| *generation)?;

@@ -35,7 +35,7 @@ pub fn measure_condition(
     }
 }
 
-/// Returns the path at which `cinnabar init` writes the recovery key, next to the configuration.
+/// Returns the path of a recovery key that lies next to the configuration.
 fn locate_recovery_key(data_dir: &Path) -> std::path::PathBuf {
     if data_dir.starts_with("/var/lib/cinnabar") {
         "/etc/cinnabar/recovery.key".into()

@@ -1,5 +1,5 @@
-//! Replaces the private keys of a running node. This happens on request, or when the keys may have been stored
-//! unencrypted before a keeper was configured.
+//! Replaces the private keys of a running node. This happens on request, when the keys may have been stored
+//! unencrypted before a keeper was configured, or when a former recovery key can open them.
 //!
 //! | step | done when |
 //! |---|---|
@@ -13,7 +13,7 @@
 
 use keeper::{KeyName, NodeKeys, PrivateKeys};
 use runtime::tls::{PeerCertificate, TlsIdentity};
-use seal::NodeKeyPair;
+use seal::{NodeKeyPair, NodePublicKey};
 use seams::Entropy;
 use state::Propagated;
 use zeroize::Zeroizing;
@@ -61,7 +61,8 @@ impl KeyReplacement {
         }
 
         let may_predate_keeper = report.locked.is_some() && !report.is_protected;
-        let is_due = may_predate_keeper || state.key_request(node).ok()?.is_some();
+        let has_former_slot = report.recovery_key.zip(read_recovery_key(&state)).is_some_and(|(slot, key)| slot != key);
+        let is_due = may_predate_keeper || has_former_slot || state.key_request(node).ok()?.is_some();
         is_due.then_some(ReplacementStep::MakeKeys)
     }
 
@@ -69,11 +70,13 @@ impl KeyReplacement {
         let mut new = PrivateKeys::default()
             .with(KeyName::Identity, NodeKey::generate()?.expose_pem().as_bytes())
             .with(KeyName::Envelope, &NodeKeyPair::generate(entropy)?.to_file_bytes());
+        let mut recovery = None;
         if let Some(signing) = self.holder.make_signing_key() {
             new = new.with(KeyName::Signing, &signing);
+            recovery = self.holder.read_state().as_ref().and_then(read_recovery_key);
         }
 
-        self.keys.add_keys(&new).await?;
+        self.keys.add_keys(&new, recovery).await?;
         self.holder.use_envelope_key(self.read_envelope_key()?);
         identity.set_key(self.keys.get(KeyName::Identity)?.expose());
         Ok(())
@@ -82,6 +85,10 @@ impl KeyReplacement {
     pub(crate) fn read_envelope_key(&self) -> Result<NodeKeyPair, EnrolError> {
         Ok(NodeKeyPair::from_file_bytes(self.keys.get(KeyName::Envelope)?.expose())?)
     }
+}
+
+fn read_recovery_key(state: &Propagated) -> Option<NodePublicKey> {
+    NodePublicKey::decode(&state.recovery().ok()??.envelope_key).ok()
 }
 
 /// Returns the public half of the newest identity key.

@@ -47,6 +47,7 @@ mod fanout;
 mod follower;
 mod frames;
 mod head;
+mod links;
 mod messages;
 mod publisher;
 mod relay;
@@ -72,6 +73,7 @@ pub use follower::{
 };
 pub use follower::{FORMS, Form};
 pub use frames::{ByteStream, FrameServer, subscribe_in_frames};
+pub use links::{RecoveryKeys, encode_links};
 pub use messages::Frame;
 pub use publisher::{Handover, NoHandover, Publisher, PublisherOptions, PublisherParts};
 pub use relay::{Relay, RelayOptions, RelayParts};

@@ -320,6 +320,7 @@ impl Publisher {
             statement_encoded: signed.encode(),
             signer_sets_encoded: sets.map(|set| set.encode()).collect(),
             generation_encoded: generation.map(|record| record.signed.into()).unwrap_or_default(),
+            links_encoded: crate::encode_links(state),
         })
     }
 

@@ -20,13 +20,13 @@ use seams::{
 };
 use state::{
     Propagated, RevocationStatement, Signed, SignedGeneration, Statement,
-    record::{SetSignature, SignerSetRecord},
+    record::{OriginStatement, SetSignature, SignerSetRecord},
 };
 use types::{ClusterId, FeatureLevel, Generation, Hash, NodeId, Position};
 use wire::internal as proto;
 use zeroize::Zeroizing;
 
-use crate::{VerifyError, messages::CHAIN};
+use crate::{RecoveryKeys, VerifyError, messages::CHAIN};
 
 /// A control node's key for batches and checkpoints. It is wiped when dropped, has no `Debug`, and can be exported only
 /// as the bytes of its file.
@@ -175,7 +175,11 @@ impl Anchor {
 }
 
 /// Checks that the recovery key signed this statement, and that it belongs to this cluster and chain.
-fn verify_generation(cluster: ClusterId, recovery: &[u8; 32], signed: &SignedGeneration) -> Result<(), VerifyError> {
+fn verify_generation(
+    cluster: ClusterId,
+    recovery: &RecoveryKeys,
+    signed: &SignedGeneration,
+) -> Result<(), VerifyError> {
     let statement = &signed.statement;
     let reject = |detail: String| Err(VerifyError::UntrustedGeneration { generation: statement.generation(), detail });
     if statement.cluster != cluster {
@@ -184,7 +188,7 @@ fn verify_generation(cluster: ClusterId, recovery: &[u8; 32], signed: &SignedGen
     if statement.chain != CHAIN {
         return reject(format!("its statement is for chain {}", statement.chain));
     }
-    if !is_valid_signature(recovery, &statement.signing_bytes(), &signed.signature) {
+    if !recovery.have_signed(&statement.signing_bytes(), &signed.signature) {
         return reject("its statement is not signed by the pinned recovery key".into());
     }
     Ok(())
@@ -229,6 +233,8 @@ pub(crate) struct Trust {
     announced: Option<SignedGeneration>,
     /// The newest generation that this edge ever followed. It rejects older ones.
     floor: Generation,
+    /// The statement that began the followed generation. A former recovery key may have signed it.
+    followed: Option<SignedGeneration>,
     /// The members whose nodes are revoked. Their signatures over batches and checkpoints do not count.
     revoked: Arc<[NodeId]>,
 }
@@ -244,27 +250,42 @@ impl Trust {
             generation: none,
             announced: None,
             floor: none,
+            followed: None,
             revoked: Arc::default(),
         }
     }
 
-    /// Pins the recovery key if none is pinned yet, and rejects generations older than `followed` from now on.
-    pub(crate) fn pin(&mut self, recovery: Option<[u8; 32]>, followed: Generation) {
-        self.anchor.recovery = self.anchor.recovery.or(recovery);
-        self.floor = self.floor.max(followed);
+    /// Pins the recovery key, and rejects generations older than `followed` from now on.
+    pub(crate) fn pin(&mut self, recovery: Option<[u8; 32]>, followed: Option<SignedGeneration>) {
+        self.anchor.recovery = recovery.or(self.anchor.recovery);
+        self.floor = self.floor.max(followed.map(|signed| signed.statement.generation()).unwrap_or_default());
+        self.followed = followed;
+    }
+
+    /// Accepts this statement whichever key has signed it, because the edge has verified it before.
+    pub(crate) const fn with_followed(mut self, followed: Option<SignedGeneration>) -> Self {
+        self.followed = followed;
+        self
     }
 
     /// Verifies the statement that begins a new generation, for a follower at `have`. The statement only allows a
     /// snapshot of that generation, and the snapshot must contain the same statement. Statements of the current or an
     /// older generation are ignored.
-    pub(crate) fn announce(&mut self, have: Position, signed: SignedGeneration) -> Result<(), VerifyError> {
+    pub(crate) fn announce(
+        &mut self,
+        have: Position,
+        signed: SignedGeneration,
+        links: &[u8],
+    ) -> Result<(), VerifyError> {
         let statement = &signed.statement;
         let generation = statement.generation();
         let reject = |detail: String| Err(VerifyError::UntrustedGeneration { generation, detail });
-        let Some(recovery) = &self.anchor.recovery else {
+        let Some(recovery) = self.anchor.recovery else {
             return reject("this node has no recovery key to verify it with; enrol this node again".into());
         };
-        verify_generation(self.cluster, recovery, &signed)?;
+        if self.followed != Some(signed) {
+            verify_generation(self.cluster, &RecoveryKeys::follow_encoded(self.cluster, recovery, links), &signed)?;
+        }
 
         if generation <= have.generation
             || self.announced.as_ref().is_some_and(|other| other.statement.generation() >= generation)
@@ -353,6 +374,7 @@ impl Trust {
             generation,
             announced: None,
             floor,
+            followed: self.followed,
             revoked,
         })
     }
@@ -374,8 +396,11 @@ impl Trust {
         };
 
         let statement = &signed.statement;
-        match &self.anchor.recovery {
-            Some(recovery) => verify_generation(self.cluster, recovery, &signed)?,
+        match self.anchor.recovery {
+            Some(_) if self.followed == Some(signed) => {}
+            Some(recovery) => {
+                verify_generation(self.cluster, &RecoveryKeys::follow_state(self.cluster, recovery, state), &signed)?;
+            }
             // There is no recovery key, and no state has been verified yet. Assume that the edge enrolled in this
             // generation, and search for the signer set in its trust anchor.
             None if self.set.is_none() => return self.find_pinned_set(state, statement.signer_set),
@@ -458,7 +483,7 @@ impl Trust {
             if begun.statement.generation() < self.floor {
                 return None;
             }
-            self.announce(have, begun).ok()?;
+            self.announce(have, begun, &proof.links_encoded).ok()?;
         }
         self.verify_later(&proof.statement_encoded, &proof.signer_sets_encoded)
     }
@@ -492,7 +517,7 @@ impl Trust {
 
 /// Derives a trust anchor from `state`, for a caller that trusts only the recovery key. The start of the state's
 /// generation must be signed with that key. In the first generation, the first signer set must be signed with it
-/// instead.
+/// instead. A key that has replaced another has signed an [`OriginStatement`].
 ///
 /// # Errors
 /// [`VerifyError::UntrustedGeneration`] or [`VerifyError::UntrustedSignerSet`] if the key has signed neither. Such a
@@ -506,13 +531,19 @@ pub fn anchor_by_recovery_key(
     let first = first_set(state)?;
     let anchor = Anchor { recovery: Some(recovery), ..Anchor::from_signer_set(cluster, &first) };
 
+    let keys = RecoveryKeys::follow_state(cluster, recovery, state);
+    let signature = state.recovery().ok().flatten().map(|record| record.first_set).unwrap_or_default();
+    let origin = OriginStatement { cluster, generation: state.generation(), signer_set_hash: anchor.first_signer_set };
+    if keys.have_signed(&origin.signing_bytes(), &signature) {
+        return Ok(Anchor { recovery: None, ..anchor });
+    }
+
     if let Some(signed) = read_generation_start(state, state.generation())? {
         // Check only the statement's signature. Whether `first` matches the statement is checked each time the anchor
         // is used.
-        return verify_generation(cluster, &recovery, &signed).map(|()| anchor);
+        return verify_generation(cluster, &keys, &signed).map(|()| anchor);
     }
 
-    let signature = state.recovery().ok().flatten().map(|record| record.first_set).unwrap_or_default();
     if is_valid_signature(&recovery, &first.signing_bytes(cluster), &signature) {
         Ok(anchor)
     } else {
@@ -534,8 +565,7 @@ pub fn verify_signed<T: Statement>(
     signed: &Signed<T>,
 ) -> Result<Anchor, VerifyError> {
     let first = first_set(state)?;
-    let recovery = state.recovery().ok().flatten().map(|record| record.signing_key);
-    let anchor = anchor.unwrap_or_else(|| Anchor { recovery, ..Anchor::from_signer_set(cluster, &first) });
+    let anchor = anchor.unwrap_or_else(|| Anchor::from_signer_set(cluster, &first));
     Trust::new(cluster, anchor).follow(state)?.verify(what, state.position(), signed)?;
     Ok(anchor)
 }

@@ -31,6 +31,8 @@ pub struct Report {
     /// True if this process opened the file with the recovery key.
     pub opened_by_recovery_key: bool,
     pub has_recovery_slot: bool,
+    /// The recovery key that the slot is for.
+    pub recovery_key: Option<NodePublicKey>,
     /// True if the newest keys are known never to have been stored unencrypted. Key files from older releases do not
     /// record this.
     pub is_protected: bool,
@@ -190,12 +192,12 @@ impl NodeKeys {
     }
 
     /// Adds a slot that lets the recovery key decrypt the key file, unless one exists. The slot cannot be tested here,
-    /// because the private recovery key is kept offline.
+    /// because the private recovery key is kept offline. Only [`NodeKeys::add_keys`] moves it to another key.
     pub async fn add_recovery_slot(&self, public: NodePublicKey) -> Result<(), KeeperError> {
         let mut current = self.0.current.lock().await;
         match &mut current.held {
             Held::Clear { recovery, .. } => *recovery = Some(public),
-            Held::Locked(open) if open.content.recovery.as_ref() == Some(&public) => {}
+            Held::Locked(open) if open.content.recovery.is_some() => {}
             Held::Locked(open) => {
                 // Update the content in memory first, so that a later rewrite still adds the slot if this write fails.
                 open.content.recovery = Some(public);
@@ -208,7 +210,14 @@ impl NodeKeys {
 
     /// Durably prepends each new key to the previous ones. No key is ever dropped: older envelopes and backups still
     /// need them.
-    pub fn add_keys<'a>(&'a self, new: &'a PrivateKeys) -> BoxFuture<'a, Result<(), KeeperError>> {
+    ///
+    /// If `recovery` differs from the key that has a slot, the same write gives it the slot and changes the lock key.
+    /// So the former recovery key opens no file that has the new keys.
+    pub fn add_keys<'a>(
+        &'a self,
+        new: &'a PrivateKeys,
+        recovery: Option<NodePublicKey>,
+    ) -> BoxFuture<'a, Result<(), KeeperError>> {
         Box::pin(async move {
             let current = &mut *self.0.current.lock().await;
             let files = &self.0.files;
@@ -219,13 +228,20 @@ impl NodeKeys {
             }
 
             match &mut current.held {
-                Held::Clear { keys, .. } => {
+                Held::Clear { keys, recovery: slot } => {
                     // Write the identity key last. After a crash, a node that finds a new identity key assumes that
                     // all of its new keys were written.
                     for (name, key) in all.0.iter().rev() {
                         files.write_clear(&PrivateKeys::default().with(*name, key.expose()))?;
                     }
                     *keys = all;
+                    *slot = recovery.or(slot.take());
+                }
+                Held::Locked(open) if recovery.is_some() && recovery != open.content.recovery => {
+                    let content = Content { keys: all, is_protected: true, recovery, ..open.content.clone() };
+                    let locked = current.keepers.lock(content).await?;
+                    files.write_locked(&locked.file)?;
+                    **open = locked;
                 }
                 Held::Locked(open) => {
                     let content = Content { keys: all, is_protected: true, ..open.content.clone() };
@@ -397,6 +413,7 @@ fn describe_file(report: &mut Report, held: &Held) {
     if let Held::Locked(open) = held {
         report.is_protected = open.content.is_protected;
         report.locked = Some(open.content.locked);
+        report.recovery_key.clone_from(&open.content.recovery);
         report.has_recovery_slot = open.file.recovery_slot.is_some();
     }
 }

@@ -145,6 +145,12 @@ impl NodeKeyPair {
         Ok(SecretBytes::copy_of(&bytes[FILE_SEED_AT..FILE_SUM_AT]))
     }
 
+    /// Lets this key pair also open what `former` opens.
+    pub(crate) fn inherit(&mut self, former: &Self) {
+        let seeds = std::iter::once(&former.seed).chain(&former.previous);
+        self.previous.extend(seeds.map(|seed| SecretBytes::copy_of(seed.expose())));
+    }
+
     pub(crate) fn from_seed(seed: SecretBytes) -> Result<Self, SealError> {
         let private = expand_private_key(seed.expose())?;
         Ok(Self { seed, public: NodePublicKey(XWing::sk_to_pk(&private)), previous: Vec::new() })

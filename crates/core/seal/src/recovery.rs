@@ -10,6 +10,9 @@
 //! opening key  X-Wing, seed = HKDF-SHA256(salt "cinnabar recovery", seed, info "opening"), 32 bytes
 //! ```
 //!
+//! After a replacement, the text has one such word for each key, newest first and separated by spaces. The newest key
+//! signs, and all of them open envelopes.
+//!
 //! **Invariant**: the seed and the derived keys are wiped on drop, and cannot be printed.
 
 use ed25519_dalek::Signer as _;
@@ -23,6 +26,7 @@ pub struct RecoveryKey {
     seed: SecretBytes,
     signing: ed25519_dalek::SigningKey,
     opening: NodeKeyPair,
+    former: Option<Box<Self>>,
 }
 
 /// The public keys of a [`RecoveryKey`], as stored in the state.
@@ -38,25 +42,43 @@ impl RecoveryKey {
     /// The prefix of the text of every recovery key.
     pub const PREFIX: &str = RECOVERY.prefix;
 
+    /// A text with more words is no key.
+    const WORDS_MAX: usize = 1000;
+
     pub fn generate(entropy: &dyn Entropy) -> Result<Self, SealError> {
-        Self::from_seed(SecretBytes::generate(entropy))
+        Self::from_seed(SecretBytes::generate(entropy), None)
     }
 
-    /// Parses a key's text. The caller must trim whitespace.
+    /// Generates the key that replaces this one.
+    pub fn generate_successor(self, entropy: &dyn Entropy) -> Result<Self, SealError> {
+        Self::from_seed(SecretBytes::generate(entropy), Some(self))
+    }
+
     pub fn parse(text: &str) -> Result<Self, SealError> {
-        Self::from_seed(SecretBytes::copy_of(&RECOVERY.decode(text)?))
+        let read = |word, former| Self::from_seed(SecretBytes::copy_of(&RECOVERY.decode(word)?), former);
+        let words: Vec<_> = text.split_whitespace().take(Self::WORDS_MAX).collect();
+        let (oldest, later) = words.split_last().unwrap_or((&"", &[]));
+        later.iter().try_rfold(read(*oldest, None)?, |former, word| read(word, Some(former)))
     }
 
-    fn from_seed(seed: SecretBytes) -> Result<Self, SealError> {
+    fn from_seed(seed: SecretBytes, former: Option<Self>) -> Result<Self, SealError> {
         let prk = Prk::extract(b"cinnabar recovery", seed.expose());
         let signing = ed25519_dalek::SigningKey::from_bytes(&*prk.expand(b"signing")?);
-        let opening = NodeKeyPair::from_seed(SecretBytes::copy_of(&prk.expand(b"opening")?[..]))?;
-        Ok(Self { seed, signing, opening })
+        let mut opening = NodeKeyPair::from_seed(SecretBytes::copy_of(&prk.expand(b"opening")?[..]))?;
+        if let Some(former) = &former {
+            opening.inherit(&former.opening);
+        }
+        Ok(Self { seed, signing, opening, former: former.map(Box::new) })
+    }
+
+    /// Lists this key, and then those that it has replaced.
+    pub fn with_former(&self) -> impl Iterator<Item = &Self> {
+        std::iter::successors(Some(self), |key| key.former.as_deref())
     }
 
     /// The text of the key, which must be shown only once.
     pub fn text(&self) -> TokenText {
-        RECOVERY.encode(self.seed.expose())
+        TokenText::join(&Vec::from_iter(self.with_former().map(|key| RECOVERY.encode(key.seed.expose()))))
     }
 
     pub fn public(&self) -> RecoveryPublicKey {

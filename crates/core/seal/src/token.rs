@@ -65,6 +65,10 @@ impl TokenText {
     pub fn expose(&self) -> &str {
         &self.0
     }
+
+    pub(crate) fn join(words: &[Self]) -> Self {
+        Self(Vec::from_iter(words.iter().map(Self::expose)).join(" "))
+    }
 }
 
 impl Drop for TokenText {

@@ -54,7 +54,7 @@ use access::{
     consumers, files, issuer_options, issuers, logins, logouts, members, operators, ownership, read_grants, sessions,
 };
 use gate::Identity;
-use keys::{deks, domain_commands, environments, kek_rotation, keks, reseal, root};
+use keys::{deks, domain_commands, environments, kek_rotation, keks, recovery_key, reseal, root};
 use nodes::{admissions, authorities, departures, enrolment, node_keys};
 pub use rehearsal::Rehearsal;
 pub use restoring::FilledGap;
@@ -619,7 +619,10 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
             domain_commands::move_store(view, *account, *store, domain)
         }
         CommandBody::ResumeAccess => Ok(access::suspension::resume(view)),
+        CommandBody::ReplaceRecoveryKey(new) => recovery_key::replace(view, identity, new),
+        CommandBody::StepRecoveryKey(envelopes) => recovery_key::step(view, envelopes),
         CommandBody::RecoverAccess { token, hash, expires } => {
+            recovery_key::note_use(view)?;
             operators::recover(view, &operators::NewToken { token: *token, hash: *hash, expires: Some(*expires) })
         }
     }

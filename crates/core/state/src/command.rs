@@ -43,7 +43,7 @@ pub use account_edit::{AccountEdit, LimitsEdit, StorageEdit, WorkerLimitsEdit};
 pub use apps::{AppEdit, NewApp};
 pub use body::CommandBody;
 pub use kek_rotation::{KeyEdit, ResealCursor, ResealStep, ResealedValue};
-pub use keys::{EnvironmentChange, KekStep, NewDek, NewEpoch, Rewrap};
+pub use keys::{EnvironmentChange, KekStep, NewDek, NewEpoch, NewRecoveryKey, RecoveryEnvelopes, Rewrap};
 pub use kind::CommandKind;
 pub use modifier::Modifier;
 pub use nodes::{

@@ -217,6 +217,8 @@ features! {
     AppLives: level 12;
     /// Edges hold what a restore needs to use their replica, and a restore can suspend operator access.
     RecoveryCopies: level 12;
+    /// The recovery key can be replaced, and `token recover` records who may still do that.
+    ReplaceableRecoveryKey: level 12;
 }
 
 impl Feature {

@@ -67,11 +67,11 @@ pub use command::{
     AccountEdit, Admission, AppEdit, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError,
     CommandKind, CopiedSecret, EnrolNode, EnvironmentChange, HealthReport, InitCluster, IssuerEdit, KekStep, KeyEdit,
     LimitsEdit, MemberChange, MemberNote, Modifier, NewApp, NewBinding, NewDek, NewDeployment, NewEpoch, NewIngredient,
-    NewJoinToken, NewLogin, NewNode, NewSecret, NewSignerSet, NewUrls, NewValue, NodeEnvelope, Origin, PointerMove,
-    Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, ResealCursor, ResealStep, ResealedValue, Rewrap,
-    RolloutAction, RolloutDecision, RotateAuthority, RotatorChange, RotatorStep, RuleMatch, SealedInput, SecretEdit,
-    Stage, StorageEdit, StoreEdit, StoreWrite, TokenHolder, UserSurvey, UserWatch, WorkerCode, WorkerEdit,
-    WorkerLimitsEdit, WorkerUpload, properties, target,
+    NewJoinToken, NewLogin, NewNode, NewRecoveryKey, NewSecret, NewSignerSet, NewUrls, NewValue, NodeEnvelope, Origin,
+    PointerMove, Principal, RecoveryEnvelopes, Reminder, ReminderEdit, ReportedRead, RequestKey, ResealCursor,
+    ResealStep, ResealedValue, Rewrap, RolloutAction, RolloutDecision, RotateAuthority, RotatorChange, RotatorStep,
+    RuleMatch, SealedInput, SecretEdit, Stage, StorageEdit, StoreEdit, StoreWrite, TokenHolder, UserSurvey, UserWatch,
+    WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload, properties, target,
 };
 pub use content::Content;
 pub use digest::bucket_of;

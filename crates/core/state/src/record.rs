@@ -17,6 +17,7 @@ mod ownership;
 mod places;
 mod readers;
 mod receipts;
+mod recovery_key;
 mod registry;
 mod rollouts;
 mod rotator_details;
@@ -59,6 +60,10 @@ pub use ownership::{Actor, OwnershipRecord, SsoUserRecord, Subject};
 pub use places::{LostDomainsRecord, Place, StoreReachRecord};
 pub use readers::{ReaderRecord, ReadersRecord, ReadersSinceRecord};
 pub use receipts::{AbsenceRecord, WithdrawalRecord};
+pub use recovery_key::{
+    LinkStatement, OriginStatement, RecoveryJobRecord, RecoveryLink, RecoveryLinksRecord, RecoveryStage,
+    RecoveryUseRecord,
+};
 pub use registry::{
     Departure, DeparturesRecord, FormerNodeRecord, LastRevokedRecord, NodeKeyRecord, RegistryRecord, ReplacedKeysRecord,
 };

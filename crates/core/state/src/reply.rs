@@ -286,6 +286,8 @@ pub enum ReplyBody {
     /// The environment was created, changed or deleted.
     EnvironmentChanged,
     AccessResumed,
+    /// The replacement of the recovery key has begun, or reached its next stage.
+    RecoveryKeyMoved,
 }
 
 /// A secret right after a write.

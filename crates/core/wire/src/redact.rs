@@ -145,6 +145,8 @@ mod tests {
                         "SaveBackupReply",
                         "ReadBackupFileReply",
                         "TakeOverRequest",
+                        "RecoveryKeyStatus",
+                        "RotateRecoveryKeyRequest",
                         "TakeOverReply",
                         "LockedBackupKeys",
                         "WrappedBackupKey",

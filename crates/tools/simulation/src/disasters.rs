@@ -49,7 +49,7 @@ impl Simulation {
         }
     }
 
-    fn check_take_over(&self, backup: &State, later: Option<&State>) -> Result<(), String> {
+    pub(super) fn check_take_over(&self, backup: &State, later: Option<&State>) -> Result<(), String> {
         let hold = Hold::in_memory(backup.clone(), later.cloned());
         let mut replicas = Vec::new();
         for edge in &self.edges {

@@ -289,6 +289,13 @@ impl Edge {
         lock(&self.running).as_ref()?.host.handoff.read_replica()
     }
 
+    /// Whether the edge would follow the generation in `proof`. `None` unless it runs and has a replica.
+    pub(super) fn accepts_proof(&self, proof: &wire::internal::SignerProof) -> Option<bool> {
+        let handoff = lock(&self.running).as_ref()?.host.handoff.clone();
+        handoff.read_replica()?;
+        Some(handoff.verify_proof::<state::RevocationStatement>(proof).is_some())
+    }
+
     pub(super) fn knows_revocation(&self) -> bool {
         lock(&self.running).as_ref().is_some_and(|running| running.host.knows_revocation.load(Ordering::Relaxed))
     }

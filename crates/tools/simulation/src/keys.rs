@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use seal::{DekName, DekWrap, Kek, KekName, KeyRing, MintedDek, ValueContext, commitment};
+use seal::{DekName, DekWrap, Kek, KekName, KeyRing, MintedDek, RecoveryKey, ValueContext, commitment};
 use seams::sim::SimEntropy;
 use state::{
     EnvelopeHolder, NewDek, Rewrap, SealedInput,
@@ -25,9 +25,19 @@ pub(super) fn domain() -> KeyDomain {
     KeyDomain::global()
 }
 
-/// A placeholder. A take-over needs an envelope for the recovery key of each KEK.
+/// The cluster's first recovery key.
+pub(super) fn make_recovery_key() -> RecoveryKey {
+    RecoveryKey::generate(&SimEntropy::new(0x4e)).expect("a key")
+}
+
+/// A placeholder for an envelope, which only says whom it is for.
+pub(super) fn address_to(signing_key: [u8; 32]) -> EnvelopeRecord {
+    EnvelopeRecord { bytes: signing_key[..8].to_vec() }
+}
+
+/// A take-over needs an envelope for the recovery key of each KEK.
 pub(super) fn wrap_for_recovery() -> Vec<(EnvelopeHolder, EnvelopeRecord)> {
-    vec![(EnvelopeHolder::Recovery, EnvelopeRecord { bytes: vec![0x4e; 8] })]
+    vec![(EnvelopeHolder::Recovery, address_to(make_recovery_key().public().signing))]
 }
 
 /// The key ring, and the account's data keys.

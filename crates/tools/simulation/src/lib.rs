@@ -9,7 +9,7 @@
 //! oracle checks what clients observed (`oracle`). Fault injection then stops, and the cluster must recover. Finally it
 //! must commit under one fault that lasts (`liveness`). Each run's history is hashed.
 //!
-//! Besides the rules in `oracle`, `disasters`, `failed_disks`, `liveness` and `rollouts`, a run checks that:
+//! Besides the rules in `oracle`, `disasters`, `failed_disks`, `liveness`, `recovery_key` and `rollouts`, a run checks that:
 //! - A former leader never restarts in an earlier term, unless it has lost data.
 //! - A voter that has lost data repairs itself, and no other voter reports a loss or a divergence.
 //! - Voters that have applied the same entries hold the same records and change sets.
@@ -52,6 +52,7 @@ mod oracle;
 mod peers;
 mod plan;
 mod readers;
+mod recovery_key;
 mod rollouts;
 mod rotation;
 mod runtime;
@@ -315,13 +316,21 @@ impl Simulation {
 
         // Inject faults and let the cluster recover, while the operator works.
         let faults_then_recovery = async {
-            sim.inject_faults(seed).await;
+            if sim.plan.replaces_recovery_key {
+                Box::pin(sim.replace_recovery_key(&client(23))).await;
+            } else {
+                sim.inject_faults(seed).await;
+            }
             if sim.history.violation().is_none() {
                 sim.supervise(sim.heal()).await;
             }
             clients.stop.store(true, Ordering::Relaxed);
         };
-        let operator_work = operator::work(&sim, client(22));
+        let operator_work = async {
+            if !sim.plan.replaces_recovery_key {
+                operator::work(&sim, client(22)).await;
+            }
+        };
         if sim.history.violation_during(Box::pin(futures::future::join(faults_then_recovery, operator_work))).await {
             return;
         }

@@ -19,7 +19,7 @@ use types::{NodeId, StoreId, TokenId};
 
 use super::{
     Simulation,
-    keys::{ACCOUNT, STORE, domain, wrap_for_recovery},
+    keys::{ACCOUNT, STORE, domain, make_recovery_key, wrap_for_recovery},
     load::{Client, Expect, TOKEN},
     oracle::{Intent, WriteOutcome},
     rotation::{self, replace_data_key},
@@ -84,7 +84,11 @@ pub(super) async fn bootstrap_cluster(sim: &Simulation, client: &Client, offline
         envelopes: wrap_for_recovery(),
         nodes: control.chain(edges).collect(),
         authority: AuthorityRecord { certificate: vec![0xca; 8], envelopes: Vec::new() },
-        recovery: Some(RecoveryRecord { signing_key: [0x4e; 32], envelope_key: vec![0x4e; 32], first_set: Vec::new() }),
+        recovery: Some(RecoveryRecord {
+            signing_key: make_recovery_key().public().signing,
+            envelope_key: vec![0x4e; 32],
+            first_set: Vec::new(),
+        }),
     };
     client.commit(CommandBody::InitCluster(Box::new(init))).await;
 

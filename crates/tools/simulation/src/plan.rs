@@ -38,6 +38,8 @@ pub struct Plan {
     pub(crate) lasting_faults: &'static [LastingFault],
     /// Whether the run ends with a revocation while the disks of all edges and relays fail.
     pub(crate) fails_edge_disks: bool,
+    /// The run consists of replacing the recovery key.
+    pub(crate) replaces_recovery_key: bool,
     /// Whether the run has relays regardless of its seed.
     needs_tree: bool,
     /// A client rolls values out in stages.
@@ -54,6 +56,7 @@ impl Plan {
         focus: None,
         lasting_faults: &LastingFault::ALL,
         fails_edge_disks: true,
+        replaces_recovery_key: false,
         needs_tree: false,
         has_small_batches: false,
         has_rollouts: true,
@@ -61,6 +64,8 @@ impl Plan {
     };
 
     pub const UNSEEN_ROLLBACK: Self = Self::focus_on(&[]).with(Broken::UnseenRollback);
+
+    pub const RECOVERY_KEY: Self = Self { replaces_recovery_key: true, ..Self::focus_on(&[]) };
 
     pub(crate) const fn focus_on(faults: &'static [InjectedFault]) -> Self {
         Self { focus: Some(faults), lasting_faults: &[], fails_edge_disks: false, has_rollouts: false, ..Self::MIXED }

@@ -43,11 +43,18 @@ pub(super) async fn replace_data_key(client: &Client, grace: bool) {
 }
 
 pub(super) async fn rotate_and_reseal(sim: &Simulation, operator: &Client) {
+    operator.commit_untracked(CommandBody::RotateKek { domains: Vec::new(), reseal: true }).await;
+    replace_kek(sim, operator).await;
+    operator.as_node().commit(CommandBody::FinishKekRotation).await;
+    operator.shared.history.count("KEKs rotated");
+    reseal(sim, operator).await;
+}
+
+pub(super) async fn replace_kek(sim: &Simulation, operator: &Client) {
     let leader = operator.as_node();
     let keys = &operator.shared.keys;
 
     // Activate a new KEK.
-    operator.commit_untracked(CommandBody::RotateKek { domains: Vec::new(), reseal: true }).await;
     let old = keys.epoch();
     let (new, commitment) = keys.create_next_epoch();
     let step = |epoch, step| CommandBody::KekEpoch { domain: domain(), epoch, step };
@@ -59,11 +66,14 @@ pub(super) async fn rotate_and_reseal(sim: &Simulation, operator: &Client) {
     let deks = read_newest(sim, operator).await.deks_under(&domain(), old, PAGE_MAX).expect("data keys");
     leader.commit(CommandBody::RewrapDeks { items: deks.iter().map(|dek| keys.rewrap(dek, old)).collect() }).await;
     leader.commit(step(old, KekStep::Destroy)).await;
-    leader.commit(CommandBody::FinishKekRotation).await;
-    operator.shared.history.count("KEKs rotated");
+}
+
+/// Carries out the reseal that has begun. Only the newest data key may remain.
+pub(super) async fn reseal(sim: &Simulation, operator: &Client) {
+    let leader = operator.as_node();
+    let new = operator.shared.keys.epoch();
     replace_data_key(operator, true).await;
 
-    // Reseal all values. Only the newest data key may remain.
     while let Some(body) = plan_step(operator, &read_newest(sim, operator).await) {
         leader.commit_untracked(body).await;
     }
@@ -107,7 +117,7 @@ fn plan_step(client: &Client, state: &State) -> Option<CommandBody> {
     Some(CommandBody::ResealValues(Box::new(step)))
 }
 
-async fn read_newest(sim: &Simulation, client: &Client) -> State {
+pub(super) async fn read_newest(sim: &Simulation, client: &Client) -> State {
     loop {
         if let Some(voter) = sim.fleet.pick_running(client.draw(u64::MAX))
             && let Some(state) = voter.read().await

@@ -29,3 +29,13 @@ fn simulation_detects_edge_disks_that_ignore_syncs() {
 fn guarantees_hold_with_forged_signatures_and_snapshots() {
     assert_tampering_is_rejected(1, [Trick::TurnsSignatures, Trick::ChangesSnapshots, Trick::RepeatsBatches]);
 }
+
+#[test]
+fn new_recovery_key_survives_a_loss_of_power_at_each_step() {
+    for seed in 1..=2 {
+        let report = simulation::run(seed, simulation::Plan::RECOVERY_KEY, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        assert!(report.count("steps of a new recovery key that lost power") >= 16, "{}", report.json());
+        assert!(report.count("restores by the old key that an edge rejects") > 0, "{}", report.json());
+    }
+}

@@ -516,6 +516,7 @@ fn cluster() -> Vec<Call> {
         call("Keys.RotateNodeKeys", |_, _| {
             v1::RotateNodeKeysRequest { node: UNKNOWN.into(), ..Default::default() }.encode_to_vec()
         }),
+        call("Keys.RotateRecoveryKey", |_, _| v1::RotateRecoveryKeyRequest::default().encode_to_vec()),
         call("Keys.RotateRoot", |_, _| v1::RotateRootRequest::default().encode_to_vec()),
         call("Keys.RotateKek", |_, _| v1::RotateKekRequest::default().encode_to_vec()),
         call("Keys.Reseal", |_, _| v1::ResealRequest::default().encode_to_vec()),

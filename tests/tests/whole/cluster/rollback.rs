@@ -205,7 +205,7 @@ async fn lying_edge_cannot_stop_the_control_plane() {
 
     compare(&liar, ahead).await;
     compare(&signer, elsewhere).await;
-    let replacement = Replacement { signature: liar.sign_bytes(b"replaced").to_vec().into() };
+    let replacement = Replacement { signature: liar.sign_bytes(b"replaced").to_vec().into(), ..Default::default() };
     SuccessionClient::new(channel.clone()).replace(replacement).await.unwrap_err();
     fleet.operator().set("DB", b"still writable").await;
 

@@ -4,6 +4,7 @@ use std::{
     fs::File,
     io::{Read, Write},
     os::unix::process::ExitStatusExt,
+    path::Path,
     process::{Child, ExitStatus},
 };
 
@@ -13,7 +14,7 @@ use rustix::{
     termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr},
 };
 use tests::{
-    process::{Fleet, command, until},
+    process::{Fleet, Ports, command, until},
     support::fleet::{contexts, text},
 };
 
@@ -31,13 +32,17 @@ struct Terminal {
 
 impl Terminal {
     async fn open(fleet: &Fleet, arguments: &[&str], prompt: &str) -> Self {
+        Self::open_with_contexts(&contexts(fleet), arguments, prompt).await
+    }
+
+    async fn open_with_contexts(contexts: &Path, arguments: &[&str], prompt: &str) -> Self {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let window = File::from(openpt(flags).unwrap());
         unlockpt(&window).unwrap();
         let device = File::from(ioctl_tiocgptpeer(&window, flags).unwrap());
 
         let stdio = || device.try_clone().unwrap();
-        let mut command = command(arguments, &[("CINNABAR_CONFIG", &text(&contexts(fleet))), ("TERM", "xterm")]);
+        let mut command = command(arguments, &[("CINNABAR_CONFIG", &text(contexts)), ("TERM", "xterm")]);
         let child = command.stdin(stdio()).stdout(stdio()).stderr(stdio()).spawn().unwrap();
 
         let mut terminal = Self { child, window, device, screen: String::new() };
@@ -152,4 +157,31 @@ async fn long_line_is_stored_whole_or_rejected() {
     assert_eq!(idle.finish("", "still open").await.code(), Some(7));
 
     assert!(fleet.reader("edge-1").get("KEY").await.unwrap().value == longest.as_bytes());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_continues_only_with_the_key_that_it_has_shown() {
+    let root = tempfile::tempdir().unwrap();
+    let (contexts, dir) = (root.path().join("contexts.toml"), root.path().join("one"));
+    let mut ports = Ports::default();
+    let address = ports.claim_consecutive(6).unwrap().to_string();
+    let init = ["init", "--advertise", &address, "--dir", &text(&dir)];
+    let read_key = |screen: &str| screen.split_whitespace().find(|word| word.starts_with("cbr_")).unwrap().to_owned();
+
+    let mut terminal = Terminal::open_with_contexts(&contexts, &init, "recovery key: ").await;
+    let discarded = read_key(&terminal.screen);
+    for _ in 0..2 {
+        terminal.screen.clear();
+        terminal.window.write_all(b"cbr_wrong\r").unwrap();
+        terminal.until_shown("recovery key: ").await;
+    }
+    assert_eq!(terminal.finish("cbr_wrong\r", "discard it").await.code(), Some(1));
+    assert!(!contexts.exists() || !std::fs::read_to_string(&contexts).unwrap().contains("token"));
+
+    let mut terminal = Terminal::open_with_contexts(&contexts, &init, "recovery key: ").await;
+    let key = read_key(&terminal.screen);
+    assert_ne!(key, discarded);
+    assert!(terminal.finish(&format!("{key}\r"), "no keeper protects").await.success());
+    let found = std::process::Command::new("grep").args(["-rqF", &key]).arg(root.path()).status();
+    assert_eq!(found.unwrap().code(), Some(1));
 }

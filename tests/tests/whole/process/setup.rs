@@ -2,6 +2,7 @@
 
 mod backups;
 mod recovery;
+mod recovery_key;
 mod rollbacks;
 
 use std::{collections::BTreeMap, fs, net::SocketAddr, os::unix::fs::PermissionsExt, path::PathBuf, process::Command};
@@ -58,7 +59,8 @@ impl Fixture {
         let port =
             self.addresses.entry(machine.to_owned()).or_insert_with(|| self.ports.claim_consecutive(6).unwrap()).port();
         let name = if line.contains("--name") { String::new() } else { format!("--name {machine}") };
-        self.run(code, &format!("{line} --dir ~/{machine} --port {port} {name}")).await
+        let key = if line.starts_with("init") { "--recovery-key-file ~/recovery.key" } else { "" };
+        self.run(code, &format!("{line} --dir ~/{machine} --port {port} {name} {key}")).await
     }
 
     async fn join(&mut self, machine: &str, role: &str, options: &str) {
@@ -251,7 +253,9 @@ async fn init_can_resume_after_any_keeper_call_fails() {
         .unwrap();
         fs::set_permissions(fixture.at("keeper"), fs::Permissions::from_mode(0o755)).unwrap();
         let port = fixture.ports.claim_consecutive(6).unwrap();
-        let line = format!("init --advertise {port} --dir ~/one --keeper command,path=~/keeper");
+        let line = format!(
+            "init --advertise {port} --dir ~/one --keeper command,path=~/keeper --recovery-key-file ~/recovery.key"
+        );
         if fixture.try_run(&line).await.code == 0 {
             assert!(call > 5, "{call}");
             break;
@@ -260,7 +264,7 @@ async fn init_can_resume_after_any_keeper_call_fails() {
         fixture.run(0, &line).await;
         fixture.start("one");
         fixture.run(0, "app create shop --from ~/.env --user $USER").await;
-        fixture.run(0, "token recover --recovery-key-file ~/one/recovery.key").await;
+        fixture.run(0, "token recover --recovery-key-file ~/recovery.key").await;
     }
 }
 
@@ -284,7 +288,7 @@ async fn init_and_join_never_overwrite_existing_state() {
     assert!(fixture.set_up(0, "one", init).await.contains("Without a keeper"));
     fs::write(fixture.at("one/control.toml"), fixture.read("one/control.toml") + "[voters]\nheartbeat = '500ms'\n")
         .unwrap();
-    let files = ["one/control.toml", "one/edge.toml", "one/recovery.key", "contexts.toml"];
+    let files = ["one/control.toml", "one/edge.toml", "recovery.key", "contexts.toml"];
     let before = files.map(|file| fixture.read(file));
 
     fixture.start("one");
@@ -407,6 +411,7 @@ async fn wiped_control_node_rejoins_a_restored_cluster() {
     fixture.set_up(0, "two", "join ~/token").await;
     assert!(fixture.at("two/control/identity/keys.locked").exists());
 
+    fs::copy(fixture.at("recovery.key"), fixture.at("one/recovery.key")).unwrap();
     until("the finding", async || {
         let report = fixture.try_run("doctor --all").await.stdout;
         if report.contains("recovery.key") { Ok(()) } else { Err(report) }

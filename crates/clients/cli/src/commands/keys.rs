@@ -17,6 +17,7 @@ pub(super) async fn run(session: &Session, command: KeyCommand) -> Result<(), Fa
         KeyCommand::Rotate(RotateCommand::Root(arguments)) => root::rotate(session, arguments).await,
         KeyCommand::Rotate(RotateCommand::Kek(arguments)) => rotation::rotate_kek(session, arguments).await,
         KeyCommand::Rotate(RotateCommand::Node { nodes, no_wait }) => node::rotate(session, nodes, no_wait).await,
+        KeyCommand::Rotate(RotateCommand::Recovery(_)) => Err(Failure::failed("this is not an operator command")),
         KeyCommand::Reseal { no_wait } => rotation::reseal(session, no_wait).await,
         KeyCommand::Settings(settings) => rotation::change_settings(session, settings).await,
     }

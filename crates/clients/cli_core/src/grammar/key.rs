@@ -1,5 +1,7 @@
 //! The grammar of `key`.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
@@ -67,6 +69,34 @@ pub enum RotateCommand {
         #[arg(long)]
         no_wait: bool,
     },
+    /// Replace the recovery key, and rotate everything that the old one could open, without downtime.
+    ///
+    /// This rotates the control nodes' keys, the KEKs, all data keys and the CA. The new key also restores earlier
+    /// backups. The cluster continues if the command is interrupted.
+    Recovery(RotateRecovery),
+}
+
+#[derive(Debug, Args)]
+pub struct RotateRecovery {
+    /// The file with the present recovery key, or - for stdin. Without it, you are prompted
+    #[arg(long, value_name = "FILE")]
+    pub recovery_key_file: Option<PathBuf>,
+    /// Write the new key to this file, or - for stdout. Without it, a terminal shows the key once
+    #[arg(long, value_name = "FILE")]
+    pub out: Option<PathBuf>,
+    /// The configuration of a control node on this machine, which confirms that you own the cluster. Needed after
+    /// `token recover`, unless your token is older
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// Wait for the last replacement instead of starting a new one
+    #[arg(long, conflicts_with_all = ["recovery_key_file", "out", "config"])]
+    pub resume: bool,
+    /// Confirm that you have reviewed the access that was granted since `token recover` used the old key
+    #[arg(long)]
+    pub confirm_access: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub yes: bool,
 }
 
 #[derive(Debug, Args)]

@@ -85,7 +85,7 @@ pub enum NodeCommand {
     ///
     /// Rotate these secrets if the node is compromised. Deleted secrets that are still recoverable are listed last.
     Exposure {
-        /// The node, by name or id
+        /// The node, by name or id. `recovery-key` stands for the recovery key that was last replaced
         node: String,
     },
 }

@@ -9,7 +9,7 @@ use clap::Args;
 pub struct InitArgs {
     #[command(flatten)]
     pub machine: MachineArgs,
-    /// Write the recovery key to this new file instead of `recovery.key` next to the configuration; `-` is stdout
+    /// Write the recovery key to this new file (mode 0600); `-` is stdout. Otherwise it is shown once, on a terminal
     #[arg(long, value_name = "FILE")]
     pub recovery_key_file: Option<PathBuf>,
 }
@@ -46,7 +46,7 @@ pub struct MachineArgs {
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
     /// Encrypt the node's keys with this auto-unseal provider: tpm, systemd, pkcs11, vault, aws-kms, file or command.
-    /// May be repeated
+    /// May be repeated. The default is tpm if the machine has one that works, and `none` declines that
     #[arg(long, value_name = "KIND[,KEY=VALUE]")]
     pub keeper: Vec<String>,
     /// Serve the dashboard on all interfaces with a copy of this PEM certificate

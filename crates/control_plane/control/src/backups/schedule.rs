@@ -1,5 +1,6 @@
 //! Scheduled backups. Each voter saves one from its own state when the newest in its directory is old enough. It saves
-//! an extra one if the [log](super::log) no longer leads from the newest backup to the present.
+//! an extra one if the [log](super::log) no longer leads from the newest backup to the present, and after the recovery
+//! key was replaced.
 //!
 //! What is due follows from the directory alone, so voters that share one do not repeat each other's work.
 
@@ -14,7 +15,10 @@ use runtime::{
     config::ControlConfig,
     jobs::{Job, JobResult, Outcome, step},
 };
-use state::{State, record::LastBackupRecord};
+use state::{
+    State,
+    record::{LastBackupRecord, RecoveryJobRecord, RecoveryStage},
+};
 use types::{Backoff, UnixMillis};
 
 use super::{
@@ -170,7 +174,9 @@ impl Schedule {
             return Due::Scheduled;
         }
 
-        if self.needs_extra && clock.monotonic() >= self.cooldown_until {
+        if is_missing_after_new_recovery_key(files, state)
+            || self.needs_extra && clock.monotonic() >= self.cooldown_until
+        {
             return Due::Extra;
         }
         Due::Nothing
@@ -245,6 +251,14 @@ impl Schedule {
         self.audit_due_at = self.core.clock.monotonic() + AUDIT_INTERVAL;
         Ok(())
     }
+}
+
+/// Whether a restore would still need files that the former recovery key opens.
+fn is_missing_after_new_recovery_key(files: &[BackupFile], state: &State) -> bool {
+    let Ok(Some(RecoveryJobRecord { stage: RecoveryStage::Rotated { index, .. }, .. })) = state.recovery_job() else {
+        return false;
+    };
+    find_newest(files, state).is_none_or(|file| file.applied < index)
 }
 
 /// False for a backup from before a restore, and for one with changes that a rollback has lost.

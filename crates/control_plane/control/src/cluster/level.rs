@@ -23,6 +23,11 @@ use crate::{
     error::{ApiError, from_rejection},
 };
 
+/// Returns the modifier if the cluster's feature level knows it. Use it where the rule that it concerns is as new.
+pub(crate) fn if_supported(state: &State, modifier: Modifier) -> Result<Option<Modifier>, ApiError> {
+    Ok((modifier.level() <= state.feature_level()?).then_some(modifier))
+}
+
 /// A rejection names at most this many nodes.
 pub(crate) const NAMED_MAX: usize = 8;
 

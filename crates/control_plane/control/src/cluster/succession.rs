@@ -28,7 +28,7 @@ use runtime::{
     tls::{ClientTls, Expect, channel_over},
 };
 use seams::timeout;
-use state::{ReplacementStatement, Statement as _};
+use state::{ReplacementStatement, State, Statement as _};
 use tokio_util::sync::CancellationToken;
 use wire::{
     ErrorKind,
@@ -83,7 +83,7 @@ impl Succession {
     }
 
     /// Extends the list of former nodes, if this node has one. Returns the signatures in it. Blocks.
-    pub(crate) fn add_addresses(&self, addresses: &[String]) -> io::Result<Vec<Replacement>> {
+    pub(crate) fn add_addresses(&self, addresses: &[String], state: &State) -> io::Result<Vec<Replacement>> {
         let data = self.data.lock();
         let mut nodes = read_former_nodes(&data)?;
         let known = nodes.len();
@@ -101,7 +101,7 @@ impl Succession {
         if nodes.len() > known {
             write_former_nodes(&data, &nodes)?;
         }
-        Ok(signatures.into_iter().flatten().map(|signature| Replacement { signature: signature.into() }).collect())
+        Ok(signatures.into_iter().flatten().map(|signature| attach_links(signature, state)).collect())
     }
 
     pub(crate) fn is_replaced(&self) -> bool {
@@ -114,12 +114,17 @@ impl Succession {
     }
 }
 
-/// It needs no quorum, because the recovery key and the generation never change.
+fn attach_links(signature: Vec<u8>, state: &State) -> Replacement {
+    Replacement { signature: signature.into(), links_encoded: feed::encode_links(state) }
+}
+
+/// It needs no quorum, because the nodes that must stop may have none.
 pub(crate) fn stop_if_replaced(core: &Arc<Core>, replacement: Replacement) -> Result<(), ApiError> {
     let state = core.consensus.local_state();
     let is_signed = ReplacementStatement::naming(state.propagated())?.zip(state.recovery()?).is_some_and(
         |(statement, recovery)| {
-            feed::is_valid_signature(&recovery.signing_key, &statement.signing_bytes(), &replacement.signature)
+            feed::RecoveryKeys::follow_encoded(core.cluster, recovery.signing_key, &replacement.links_encoded)
+                .have_signed(&statement.signing_bytes(), &replacement.signature)
         },
     );
     if !is_signed {
@@ -203,11 +208,10 @@ impl Successor {
             return Some(format!("replaces {name} at {address}, which may still run"));
         };
 
+        let replacement = attach_links(signature, &self.core.consensus.local_state());
         let clock = &*self.core.clock;
         let mut client = SuccessionClient::new(connect(&self.core, &self.tls, address).await?);
-        if let Some(Ok(_)) =
-            timeout(clock, OFFER_TIMEOUT, client.replace(Replacement { signature: signature.into() })).await
-        {
+        if let Some(Ok(_)) = timeout(clock, OFFER_TIMEOUT, client.replace(replacement)).await {
             tracing::warn!(name, address, "a former control node was running, and is stopping");
             return None;
         }

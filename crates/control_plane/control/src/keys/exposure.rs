@@ -21,15 +21,14 @@ use wire::v1;
 
 use crate::{cluster::runners::Runners, error::ApiError};
 
-/// Returns a page of the secrets whose values the node could open, and the key at which the next page begins.
+/// Returns a page of the secrets whose values these domains' keys could open, and the key at which the next page begins.
 pub(crate) fn list_exposed(
     state: &State,
     runners: &Runners,
-    node: NodeId,
+    held: &HeldDomains,
     after: Option<&Key>,
     limit: usize,
 ) -> Result<(Vec<v1::ExposedSecret>, Option<Key>), ApiError> {
-    let held = &state.domains_held_until(node)?;
     let non_empty = |versions: Vec<u64>| Some(versions).filter(|versions| !versions.is_empty());
     let deleted_cursor = after.filter(|key| matches!(key.decode(), Ok(TypedKey::Deleted { .. })));
     let mut exposed = Vec::new();
@@ -64,6 +63,14 @@ pub(crate) fn list_exposed(
         exposed.push(show_exposed(state, runners, secret, &record.secret, versions, Some(record.deleted))?);
     }
     Ok((exposed, page.next))
+}
+
+/// What the former recovery key opens in earlier backups. Returns `None` if the key was never replaced.
+pub(crate) fn list_domains_of_former_key(state: &State) -> Result<Option<HeldDomains>, state::RecordError> {
+    let Some(job) = state.recovery_job()? else { return Ok(None) };
+    let is_open = !state.list_nodes_with_old_keys(&job)?.is_empty() || state.is_recovery_step_due(&job)?;
+    let until = job.rotated_at().filter(|_| !is_open);
+    Ok(Some(state.domains().into_iter().map(|domain| (domain, until)).collect()))
 }
 
 /// Lists the versions that services use: the current one, and those that running workers have pinned.
@@ -105,7 +112,7 @@ fn show_exposed(
 }
 
 /// The domains that a node holds or held, each with the time when it lost access.
-type HeldDomains = BTreeMap<KeyDomain, Option<UnixMillis>>;
+pub(crate) type HeldDomains = BTreeMap<KeyDomain, Option<UnixMillis>>;
 
 /// Lists the versions whose plaintext was sealed for one of the node's key domains before the node lost access to that
 /// domain. `sealed` looks up a version's encrypted value.

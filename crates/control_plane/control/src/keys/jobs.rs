@@ -1,4 +1,5 @@
-//! The leader's key jobs: rotating KEKs, retiring old epochs, resealing values, and deleting unused data keys.
+//! The leader's key jobs: rotating KEKs, retiring old epochs, resealing values, deleting unused data keys, and
+//! the rotations after a new recovery key.
 //!
 //! All progress is in the state. Each run reads the state and proposes at most one command. So after a crash or a
 //! change of leader, the new leader simply takes the next step.
@@ -14,7 +15,7 @@ use wire::ErrorKind;
 use crate::{
     core::Core,
     error::ApiError,
-    keys::{self, reseal, retire, rotate},
+    keys::{self, recovery_key, reseal, retire, rotate},
 };
 
 /// How often the jobs poll for work.
@@ -39,6 +40,9 @@ pub(crate) fn start(core: &Arc<Core>) {
     });
     jobs.start(job("reseal", INTERVAL), work.clone(), |work| {
         step(work.take_step(reseal::propose_next_step(&work.core)))
+    });
+    jobs.start(job("rotate_recovery_key", INTERVAL), work.clone(), |work| {
+        step(work.take_step(recovery_key::propose_next_step(&work.core)))
     });
     jobs.start(job("delete_data_keys", SWEEP_INTERVAL), work.clone(), |work| {
         step(work.take_step(delete_unused(&work.core)))

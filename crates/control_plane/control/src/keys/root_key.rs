@@ -17,11 +17,12 @@ use crate::{
 };
 
 /// Opens this node's root key file, in order to wrap a KEK with it. Returns `None` if the root key is missing or
-/// retired. Also returns `None` once any control node has replaced its private keys, because the root key could have
-/// leaked together with that node's old keys.
+/// retired. Also returns `None` once any control node has replaced its private keys or the recovery key was replaced,
+/// because the root key could have leaked together with those.
 pub(crate) fn open_for_sealing(core: &Core, state: &State) -> Option<FileRoot> {
     let is_unexposed =
-        state.control_nodes().ok()?.iter().all(|(node, _)| matches!(state.replaced_keys(*node), Ok(None)));
+        state.control_nodes().ok()?.iter().all(|(node, _)| matches!(state.replaced_keys(*node), Ok(None)))
+            && matches!(state.recovery_job(), Ok(None));
     if is_unexposed && matches!(state.root_key_retired(), Ok(None)) { core.enrolment.root() } else { None }
 }
 

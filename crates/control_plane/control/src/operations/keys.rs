@@ -4,6 +4,7 @@
 mod domains;
 mod kek_rotation;
 mod node_keys;
+mod recovery_key;
 mod root;
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ pub(crate) use self::{
     domains::{CREATE_DOMAIN, LIST_DOMAINS},
     kek_rotation::{CHANGE_SETTINGS, RESEAL, ROTATE_KEK},
     node_keys::ROTATE_NODE_KEYS,
+    recovery_key::ROTATE_RECOVERY_KEY,
     root::ROTATE_ROOT,
 };
 use crate::{
@@ -44,6 +46,7 @@ async fn status(core: Arc<Core>, call: Call, message: v1::KeyStatusRequest) -> R
         keepers: Some(keepers),
         root: Some(root::show_status(&core, &state)?),
         rotation: Some(kek_rotation::show_status(&state)?),
+        recovery: recovery_key::show_status(&core, &state, &caller)?,
         now_ms: keys::now(&core, &state).get(),
     })
 }

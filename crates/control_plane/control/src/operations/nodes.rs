@@ -324,12 +324,18 @@ pub(crate) static EXPOSURE: Operation<v1::ExposureRequest, v1::ExposureReply> =
     Operation::read("nodes.exposure", Need::Everywhere(Right::ReadCluster), &exposure);
 
 async fn exposure(core: Arc<Core>, call: Call, message: v1::ExposureRequest) -> Result<v1::ExposureReply, ApiError> {
+    let is_recovery_key = message.node == "recovery-key";
     let target = IdOrName::parse("node", message.node)?;
     let (after, size) = parse_page(message.page)?;
 
     let (_, state) = &core.require_everywhere(&call).await?;
+    let list = |held| exposure::list_exposed(state, &core.runners, &held, after.as_ref(), size);
+    if is_recovery_key && let Some(held) = exposure::list_domains_of_former_key(state)? {
+        let (secrets, last) = list(held)?;
+        return Ok(v1::ExposureReply { secrets, next_page: page_token(last), ..Default::default() });
+    }
     let (node, record) = revoke::find_node(state, &target)?;
-    let (secrets, last) = exposure::list_exposed(state, &core.runners, node, after.as_ref(), size)?;
+    let (secrets, last) = list(state.domains_held_until(node)?)?;
 
     let namesakes = revoke::list_former_named(state, &record.name)?;
     let mut revoked_namesakes: Vec<_> = namesakes.into_iter().filter(|other| *other != node).map(NodeId::get).collect();

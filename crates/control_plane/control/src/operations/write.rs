@@ -27,6 +27,7 @@ use wire::{ErrorKind, v1};
 
 use crate::{
     cluster::level,
+    cluster::level::if_supported,
     core::Core,
     error::{self, ApiError, IntoApi, convert_check_result},
     keys,
@@ -291,11 +292,6 @@ pub(super) fn apply_to_copy(
 fn apply_next(copy: &mut State, command: &Command) -> Result<Reply, ApiError> {
     let index = copy.applied_index().next().ok_or_else(|| error::broken("the log index overflowed"))?;
     convert_check_result(copy.apply(index, command).map(|applied| applied.result))
-}
-
-/// Returns the modifier if the cluster's feature level knows it. Use it where the rule that it concerns is as new.
-pub(crate) fn if_supported(state: &State, modifier: Modifier) -> Result<Option<Modifier>, ApiError> {
-    Ok((modifier.level() <= state.feature_level()?).then_some(modifier))
 }
 
 impl Core {

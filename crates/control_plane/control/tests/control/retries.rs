@@ -30,12 +30,13 @@ macro_rules! list_methods {
 wire::with_services!(list_methods);
 
 /// The writes whose retries are not compared, because they return no object of their own.
-const UNCOMPARED: [&str; 8] = [
+const UNCOMPARED: [&str; 9] = [
     "change_rotator",
     "step_rotator",
     "revoke_logins",
     "reset_time",
     "rotate_root",
+    "rotate_recovery_key",
     "raise_level",
     "rotate_authority",
     "finish_authority",

@@ -15,6 +15,9 @@ pub(super) fn find_conflict(one: &Saved, other: &Saved, files: &AuditFiles) -> O
     if older.header.cluster != newer.header.cluster {
         return Some("it is from another cluster");
     }
+    if newer.origin > older.origin {
+        return Some("only a former recovery key has signed for it");
+    }
     if older.state.generation() != newer.state.generation() {
         // Every other restore records that its CA must be replaced.
         if newer.state.trust().is_ok_and(|trust| trust.is_none()) {

@@ -4,8 +4,8 @@
 //! - **Chain points**: chain hashes at the newest multiples of 1,024 revisions, and at the beginning of the generation.
 //!   The edge presents them with every subscription. If the control node knows another hash there, it notices the fork,
 //!   however old that is. An edge that got a snapshot has the chain points from the control node that sent it.
-//! - **The recovery key**, as the first verified state named it. Only this key can begin a new generation. If a later
-//!   state names another key, the edge ignores that.
+//! - **The recovery key**, as the first verified state named it. Only this key can begin a new generation. The edge
+//!   moves to another key only through a link that this one has signed.
 //! - **The statement** that began the current generation. The edge accepts nothing from an earlier one.
 //!
 //! The edge keeps two copies, so that one corrupt file costs nothing. If it loses both, it relearns the chain points
@@ -33,14 +33,15 @@ use std::{
 
 use seams::{Disk, OpenMode};
 use state::{ChangeSet, Propagated, SignedGeneration};
-use types::{Generation, Hash, Position};
+use types::{ClusterId, Generation, Hash, Position};
 use wire::internal as proto;
 
 use super::FollowerCore;
 use crate::{
-    FeedError, VerifyError,
+    FeedError, RecoveryKeys, VerifyError,
     chain_points::{CHAIN_POINT_BYTES, put_chain_points, read_chain_points},
     messages::ChainPoint,
+    sign::read_generation_start,
 };
 
 /// How many old chain hashes the edge keeps for fork detection. It keeps several, so that a lagging control node can
@@ -67,7 +68,7 @@ impl FollowerCore {
             .map_err(|error| VerifyError::malformed("generation", error))?;
 
         if self.held.signed.is_some() {
-            self.held.trust.announce(self.held.state.position(), signed)?;
+            self.held.trust.announce(self.held.state.position(), signed, &begun.links_encoded)?;
             tracing::warn!(begins = %signed.statement.begins, restored = %signed.statement.restored,
                 "verified a control plane recovery against the recovery key; switching to the new generation");
         }
@@ -76,8 +77,14 @@ impl FollowerCore {
 
     /// Updates the chain metadata from the replica, and writes it to disk if it has changed.
     pub(super) fn save_past(&mut self) -> Result<(), FeedError> {
-        self.past.pin_recovery_key(&self.held.state);
-        self.held.trust.pin(self.past.recovery, self.past.followed_generation());
+        self.past.pin_recovery_key(self.options.cluster, self.options.anchor.recovery, &self.held.state);
+        // A crash may have come between a snapshot and these files.
+        if let Ok(Some(begun)) = read_generation_start(&self.held.state, self.held.state.generation())
+            && begun.statement.generation() > self.past.followed_generation()
+        {
+            self.past.begin_generation(begun);
+        }
+        self.held.trust.pin(self.past.recovery, self.past.generation);
         self.hand_off(&self.held);
 
         let Some(files) = &mut self.files else { return Ok(()) };
@@ -119,17 +126,20 @@ impl Past {
         self.chain_points.drain(..extra);
     }
 
-    /// Pins the recovery key that a verified state names, if none is pinned yet.
-    pub(crate) fn pin_recovery_key(&mut self, state: &Propagated) {
+    /// Pins the recovery key that a verified state names, if none is pinned or configured, or if the links lead to it.
+    pub(crate) fn pin_recovery_key(&mut self, cluster: ClusterId, configured: Option<[u8; 32]>, state: &Propagated) {
         let Ok(Some(named)) = state.recovery() else { return };
-        match self.recovery {
-            None => self.recovery = Some(named.signing_key),
-            Some(known) if known == named.signing_key => {}
-            Some(_) => {
-                tracing::error!(
-                    "the control plane reports a different recovery key; this edge still trusts the old one"
-                )
-            }
+        let known = self.recovery.or(configured).unwrap_or(named.signing_key);
+        self.recovery = Some(known);
+        if known == named.signing_key {
+            return;
+        }
+
+        self.recovery = RecoveryKeys::follow_state(cluster, known, state).newest();
+        if self.recovery == Some(named.signing_key) {
+            tracing::info!("the recovery key was replaced; trusting only the new one");
+        } else {
+            tracing::error!("the control plane reports a different recovery key; this edge still trusts the old one");
         }
     }
 

@@ -112,9 +112,9 @@ impl FollowerCore {
     ) -> Result<Self, FeedError> {
         let (past_file, past) = PastFile::open(&parts.disk, &options.dir)
             .map_err(FeedError::disk("opening the files `past` and `past.copy`"))?;
-        options.anchor.recovery = options.anchor.recovery.or(past.recovery);
+        options.anchor.recovery = past.recovery.or(options.anchor.recovery);
 
-        let trust = Trust::new(options.cluster, options.anchor);
+        let trust = Trust::new(options.cluster, options.anchor).with_followed(past.generation);
         let state = Propagated::from_layers(ChainHead::default(), Vec::new(), Vec::new());
 
         let mut core = Self {

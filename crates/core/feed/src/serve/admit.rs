@@ -303,7 +303,10 @@ pub(super) async fn announce_generations(sender: &mut Sender, fanout: &Fanout, h
         let generation = Generation::new(generation);
         match read_generation_start(&state, generation) {
             Ok(Some(signed)) => {
-                let begun = proto::GenerationBegun { signed_encoded: signed.encode() };
+                let begun = proto::GenerationBegun {
+                    signed_encoded: signed.encode(),
+                    links_encoded: crate::encode_links(&state),
+                };
                 sender.send(Message::Generation(begun)).await?;
             }
             // The edge needs only the statement for the newest generation, so skip an older one that is missing.

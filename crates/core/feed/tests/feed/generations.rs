@@ -13,7 +13,7 @@ use crate::harness::{
 const NEW: NodeId = NodeId::new(2);
 
 fn begun(signed: &SignedGeneration) -> SubscribeDown {
-    down(Message::Generation(GenerationBegun { signed_encoded: signed.encode() }))
+    down(Message::Generation(GenerationBegun { signed_encoded: signed.encode(), ..Default::default() }))
 }
 
 fn snapshot(cluster: &TestCluster) -> Vec<SubscribeDown> {
@@ -118,7 +118,7 @@ fn new_generation_requires_recovery_key_signature() {
         "wrong_generation",
         "as change sets"
     );
-    let truncated = GenerationBegun { signed_encoded: bad.encode().slice(..100) };
+    let truncated = GenerationBegun { signed_encoded: bad.encode().slice(..100), ..Default::default() };
     assert_eq!(error_name(core.handle(vec![down(Message::Generation(truncated))])), "malformed");
 
     // The announced generation statement is valid, but the snapshot that follows contains a different one.

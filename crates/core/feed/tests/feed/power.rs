@@ -174,7 +174,7 @@ fn generation_change_is_atomic_across_power_loss() {
 
     let signed = cluster.recover(12, 60, NodeId::new(2), &recovery_key());
     let new = Position::new(Generation::new(2), Revision::new(62));
-    let begun = down(Message::Generation(GenerationBegun { signed_encoded: signed.encode() }));
+    let begun = down(Message::Generation(GenerationBegun { signed_encoded: signed.encode(), ..Default::default() }));
     let messages: Vec<_> = [begun].into_iter().chain(snapshot(&cluster)).collect();
 
     let mut installed = 0;

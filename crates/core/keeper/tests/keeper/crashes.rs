@@ -160,9 +160,10 @@ async fn keys_survive_a_crash_during_key_replacement() {
             let before = fixture.store(&keeper).open().await.unwrap();
 
             let crashing = Crashing(fixture.disk.clone(), StepBudget(Arc::new(AtomicI64::new(steps))));
-            is_done = async { fixture.store(&keeper).with_disk(Arc::new(crashing)).open().await?.add_keys(&new).await }
-                .await
-                .is_ok();
+            is_done =
+                async { fixture.store(&keeper).with_disk(Arc::new(crashing)).open().await?.add_keys(&new, None).await }
+                    .await
+                    .is_ok();
             if seed > 0 {
                 fixture.disk.crash(&SimEntropy::new(seed));
             }

@@ -6,5 +6,6 @@ pub(super) mod domains;
 pub(super) mod environments;
 pub(super) mod kek_rotation;
 pub(super) mod keks;
+pub(super) mod recovery_key;
 pub(super) mod reseal;
 pub(super) mod root;

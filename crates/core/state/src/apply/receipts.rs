@@ -68,7 +68,7 @@ fn find_creation(before: &View<'_>, after: &View<'_>, key: TypedKey) -> Result<O
         }
         TypedKey::Node { node } => before.read(key::Node { node })?.map(|record| record.created),
         TypedKey::NodeDomains { node } if after.has_changed(key::LostDomains { node }) => Some(ALWAYS),
-        TypedKey::Issuer { .. } | TypedKey::OtherUrls { .. } => before.has(key).then_some(ALWAYS),
+        TypedKey::Issuer { .. } | TypedKey::OtherUrls { .. } | TypedKey::Recovery => before.has(key).then_some(ALWAYS),
         _ => None,
     })
 }

@@ -82,10 +82,10 @@ impl State {
     }
 }
 
-/// The recovery key stays. Otherwise a stolen signing key could name another one.
+/// The recovery key and its links stay. Otherwise a stolen signing key could name another one.
 fn replace_propagated(view: &mut View<'_>, replica: &Propagated) -> Verdict<()> {
     let state = view.state;
-    let is_replaced = |key: &Key| key.keyspace() != Some(Keyspace::Recovery);
+    let is_replaced = |key: &Key| !matches!(key.keyspace(), Some(Keyspace::Recovery | Keyspace::RecoveryLinks));
     let mut old: BTreeMap<_, _> = state.propagated.records().filter(|(key, _)| is_replaced(key)).collect();
 
     for record in replica.read_all() {

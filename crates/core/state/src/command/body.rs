@@ -12,9 +12,9 @@ use types::{
 use super::{
     AccountEdit, Admission, AppEdit, CopiedSecret, EnrolNode, EnvironmentChange, HealthReport, InitCluster, KekStep,
     KeyEdit, LimitsEdit, MemberNote, NewApp, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewLogin, NewNode,
-    NewSecret, NewSignerSet, NewValue, PointerMove, Reminder, ReminderEdit, ReportedRead, ResealCursor, ResealStep,
-    Rewrap, RolloutAction, RolloutDecision, RotateAuthority, SealedInput, SecretEdit, Stage, StoreEdit, StoreWrite,
-    TokenHolder, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
+    NewRecoveryKey, NewSecret, NewSignerSet, NewValue, PointerMove, RecoveryEnvelopes, Reminder, ReminderEdit,
+    ReportedRead, ResealCursor, ResealStep, Rewrap, RolloutAction, RolloutDecision, RotateAuthority, SealedInput,
+    SecretEdit, Stage, StoreEdit, StoreWrite, TokenHolder, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
     rotators::{RotatorChange, RotatorStep},
 };
 use crate::{
@@ -468,6 +468,10 @@ pub enum CommandBody {
     RenameApp { consumer: ConsumerRef, name: StoreName },
     /// Confirms the operator access that a restore has suspended.
     ResumeAccess,
+    /// Replaces the recovery key. A control node proposes this after it has verified the signatures.
+    ReplaceRecoveryKey(Box<NewRecoveryKey>),
+    /// Begins the next stage of the rotations that follow.
+    StepRecoveryKey(RecoveryEnvelopes),
 }
 
 impl CommandBody {

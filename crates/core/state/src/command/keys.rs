@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use types::{AccountId, DekId, EnvironmentName, KekEpoch, KeyDomain, NodeId};
 
 use crate::{
-    EnvelopeHolder,
-    record::{EnvelopeRecord, WrappedDek},
+    AuthorityShare, EnvelopeHolder,
+    record::{EnvelopeRecord, RecoveryLink, RecoveryRecord, WrappedDek},
 };
 
 /// A data key that should become the current one of an account in a key domain.
@@ -79,4 +79,23 @@ pub struct EnvironmentChange {
     pub new_epoch: Option<NewEpoch>,
     /// The envelopes of the existing epochs for the added edges. The leader adds those that are missing.
     pub envelopes: Vec<(KekEpoch, EnvelopeHolder, EnvelopeRecord)>,
+}
+
+/// The successor of the recovery key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewRecoveryKey {
+    pub key: RecoveryRecord,
+    pub link: RecoveryLink,
+    /// A control node whose own key has signed the link too.
+    pub confirmed_by: Option<NodeId>,
+    pub envelopes: RecoveryEnvelopes,
+}
+
+/// An envelope of every open KEK epoch and of the CA key, for a recovery key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryEnvelopes {
+    /// The Ed25519 public key of that recovery key.
+    pub signing_key: [u8; 32],
+    pub keks: Vec<(KeyDomain, KekEpoch, EnvelopeRecord)>,
+    pub authority: AuthorityShare,
 }

@@ -370,6 +370,10 @@ kinds! {
         audit Update [], retry Reply, issues Nothing, backup Valid;
     ResumeAccess = 169, "resume-access", level 12, needs ManageTokens on Cluster,
         audit Update [], retry Reply, issues Nothing, backup Valid;
+    ReplaceRecoveryKey = 170, "replace-recovery-key", level 12, needs ManageTokens on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Outdated;
+    StepRecoveryKey = 171, "step-recovery-key", level 12, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid;
 }
 
 impl CommandKind {

@@ -67,6 +67,8 @@ pub enum Modifier {
     LeaveOutdated,
     /// The warnings for the caller, as the proposer has encoded them. They are kept for a retry.
     KeepWarnings(Vec<u8>),
+    /// The proposer has verified a signature by this recovery key, which must still be the cluster's.
+    ExpectRecoveryKey([u8; 32]),
 }
 
 impl Modifier {
@@ -89,6 +91,7 @@ impl Modifier {
             Self::RecoveredFrom(..) => Feature::BackupRecovery.level(),
             Self::LeaveOutdated => Feature::BuiltValueGuard.level(),
             Self::KeepWarnings(_) => Feature::KeptWarnings.level(),
+            Self::ExpectRecoveryKey(_) => Feature::ReplaceableRecoveryKey.level(),
             Self::EditStorage(_) => Feature::ByteLimits.level(),
             Self::ExpectLostAccess(_) | Self::OnlyNewBindings | Self::Plain(_) | Self::JoinRules(_) => {
                 Feature::Modifiers.level()

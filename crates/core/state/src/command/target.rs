@@ -384,6 +384,8 @@ impl CommandBody {
             | Self::ContinueTimeReset
             | Self::PurgeCandidates
             | Self::ResumeAccess
+            | Self::ReplaceRecoveryKey(_)
+            | Self::StepRecoveryKey(_)
             | Self::RotateRoot
             | Self::RetireRootKey
             | Self::RotateAuthority(_)

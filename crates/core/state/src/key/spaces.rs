@@ -199,6 +199,8 @@ keyspaces! {
     0x39 => StoreReach { store: StoreId }: record::StoreReachRecord,
     /// The time at which an operator's access was last withdrawn, for a restore, one record.
     0x3a => OperatorWithdrawal: UnixMillis,
+    /// The links from former recovery keys to the present one, one record.
+    0x3b => RecoveryLinks: record::RecoveryLinksRecord,
     /// Applied index, log time and head of the chain, one record.
     0x80 => Head: record::HeadRecord,
     /// Operator tokens by hash.
@@ -349,6 +351,10 @@ keyspaces! {
     0xc9 => SessionOf { token: TokenId, made: LogIndex }: [u8; 32],
     /// Dashboard sessions and sign-in codes, by expiry time.
     0xca => SessionUntil { until: UnixMillis, hash: [u8; 32] }: (),
+    /// Who may replace a recovery key that has issued a token, one record.
+    0xcb => RecoveryUse: record::RecoveryUseRecord,
+    /// The last replacement of the recovery key, one record.
+    0xcc => RecoveryJob: record::RecoveryJobRecord,
     /// The summary of the node registry, one record.
     0xd0 => Registry: record::RegistryRecord,
     /// The active nodes by name.

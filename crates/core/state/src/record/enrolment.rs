@@ -137,10 +137,9 @@ pub struct RecoveryRecord {
     /// The public key for envelopes.
     #[serde(with = "crate::packed::vec")]
     pub envelope_key: Vec<u8>,
-    /// The recovery key's Ed25519 signature over the cluster's first signer set
-    /// ([`SignerSetRecord::signing_bytes`](super::SignerSetRecord::signing_bytes)), made at bootstrap. With it, whoever
-    /// holds the recovery key can verify that a backup comes from the right cluster. Empty if no such signature was
-    /// made.
+    /// The signature with which whoever holds the key verifies that a backup comes from the right cluster. A cluster's
+    /// first key signs the [first signer set](super::SignerSetRecord::signing_bytes), and a later one an
+    /// [`OriginStatement`](super::OriginStatement). Empty if no such signature was made.
     #[serde(with = "crate::packed::vec")]
     pub first_set: Vec<u8>,
 }

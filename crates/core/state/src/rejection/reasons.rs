@@ -651,6 +651,12 @@ reasons! {
         "epoch {epoch} in key domain {domain} is not wrapped for a recovery key";
     752 EpochNotSealedForNode { epoch: KekEpoch, domain: KeyDomain, node: NodeId }: Precondition,
         "epoch {epoch} in key domain {domain} is not yet wrapped for control node {node}";
+    753 RecoveryKeyChanged: Precondition, "the cluster's recovery key has just been replaced";
+    754 RecoveryKeyReused: InvalidArgument, "the cluster has had that recovery key before";
+    755 RecoveryEnvelopesStale: Reseal, "the KEKs or the CA changed while they were being wrapped for the recovery key";
+    756 RecoveryStepNotDue: Precondition, "the replacement of the recovery key has no step that is due";
+    757 RecoveryKeyUsed: Denied,
+        "the recovery key has issued a token, so only an administrator or a control node from before that can replace it";
 
     // Workers.
     800 NoWorker { worker: WorkerName }: NotFound, "no Worker {worker}";

@@ -94,6 +94,9 @@ prop_compose! {
             }
             Keyspace::StoreReach => TypedKey::StoreReach { store },
             Keyspace::OperatorWithdrawal => TypedKey::OperatorWithdrawal,
+            Keyspace::RecoveryLinks => TypedKey::RecoveryLinks,
+            Keyspace::RecoveryUse => TypedKey::RecoveryUse,
+            Keyspace::RecoveryJob => TypedKey::RecoveryJob,
             Keyspace::Suspension => TypedKey::Suspension,
             Keyspace::StorePlace => TypedKey::StorePlace { store },
             Keyspace::LostDomains => TypedKey::LostDomains { node: NodeId::new(large) },

@@ -12,6 +12,7 @@ mod mutations;
 mod node_keys;
 mod original_stores;
 mod properties;
+mod recovery_key;
 mod rejected;
 mod rollouts;
 mod scripts;

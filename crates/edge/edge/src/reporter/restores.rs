@@ -102,7 +102,8 @@ impl Announcer {
         let expires = UnixMillis::new(response.expires_ms);
         let statement = HoldStatement::new(replica.signed.statement.cluster, &response.public_key, expires);
         let is_signed = |recovery: state::record::RecoveryRecord| {
-            feed::is_valid_signature(&recovery.signing_key, &statement.signing_bytes(), &response.signature)
+            feed::RecoveryKeys::follow_encoded(statement.cluster, recovery.signing_key, &response.links_encoded)
+                .have_signed(&statement.signing_bytes(), &response.signature)
         };
 
         let is_valid = self.serving.now() < expires && replica.state.recovery().ok().flatten().is_some_and(is_signed);

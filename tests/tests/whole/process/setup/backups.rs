@@ -7,7 +7,7 @@ use tests::process::until;
 
 use super::Fixture;
 
-const KEY: &str = "--recovery-key-file ~/one/recovery.key";
+const KEY: &str = "--recovery-key-file ~/recovery.key";
 const CONFIG: &str = "--config ~/one/control.toml";
 
 pub(super) fn format_now() -> String {
@@ -182,7 +182,7 @@ async fn restore_guide_reaches_service_within_five_commands() {
             continue;
         };
         let line = line.replace("/etc/cinnabar", "~/one").replace(" backups", " ~/one/backups");
-        let line = line.replace("recovery.key", "~/one/recovery.key");
+        let line = line.replace("recovery.key", "~/recovery.key");
         let asks = line.contains("take-over") && !line.contains("--yes");
         fixture.until_runs(0, &if asks { line + " --yes" } else { line }, "").await;
     }

@@ -108,7 +108,7 @@ async fn recovery_key_opens_a_backup_whose_keys_are_gone() {
 
     let locked = fixture.try_run("backup recover pay old/a.cbsnap").await;
     assert!(locked.stderr.contains("add --recovery-key-file"), "{locked:?}");
-    fixture.recover(0, "pay old/a.cbsnap --recovery-key-file ~/one/recovery.key --yes").await;
+    fixture.recover(0, "pay old/a.cbsnap --recovery-key-file ~/recovery.key --yes").await;
     assert_eq!(fixture.count_secrets("pay").await, 1100);
 }
 

@@ -24,6 +24,8 @@ pub(crate) struct Draft {
     pub(crate) settings: Table,
     /// The `(section, key)` pairs set by command-line options. An empty key stands for its whole section.
     pub(crate) chosen: Vec<(&'static str, &'static str)>,
+    /// The keeper of a node for which neither an option nor an existing file names one.
+    pub(crate) default_keeper: Option<Table>,
 }
 
 impl Draft {
@@ -90,6 +92,10 @@ impl ConfigFile {
         if let Some(keepers) = self.existing.as_ref().and_then(|text| text.parse::<Table>().ok()?.remove("keeper")) {
             draft.settings.entry("keeper").or_insert(keepers);
         }
+        if let Some(keeper) = draft.default_keeper.take() {
+            draft.settings.entry("keeper").or_insert(vec![keeper].into());
+        }
+        draft.settings.retain(|name, value| name != "keeper" || value.as_array().is_none_or(|all| !all.is_empty()));
 
         let is_edited = |text: &str| text.split_once('\n').is_none_or(|(header, body)| header != format_header(body));
         let path = Path::new(&self.path);

@@ -3,15 +3,16 @@
 use std::{
     fs,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
-use cli_core::{Context, Contexts, Destination, EdgeContext, Failure, Global, InitArgs, failed, misused};
+use cli_core::{Context, Contexts, EdgeContext, Failure, Global, InitArgs, failed, misused};
 use client::{Client, Config, Tls, Token};
 use control::{Control, ControlOptions};
 use enrol::identity::{bootstrap_cluster, require_working_keepers};
 use enrol::{Layout, Proof, certificates_pem};
 use keeper::KeyStore;
+use node_admin::key_files::KeyDelivery;
 use runtime::{
     DataLock, RealDisk,
     config::{ControlConfig, DurationOrNever, EdgeConfig, IDENTITY_DIR},
@@ -22,7 +23,7 @@ use types::AccountName;
 use wire::{ErrorKind, v1};
 
 use super::{
-    config_file::{ConfigFile, print_dry_run},
+    config_file::{ConfigFile, Draft, print_dry_run},
     keepers,
     machine::Machine,
     settings,
@@ -81,7 +82,8 @@ struct Init<'a> {
     edge: EdgeConfig,
     context: &'a str,
     account: AccountName,
-    recovery_file: PathBuf,
+    recovery_file: Option<&'a Path>,
+    global: &'a Global,
 }
 
 pub(crate) async fn run(global: &Global, arguments: &InitArgs) -> Result<(), Failure> {
@@ -92,7 +94,8 @@ pub(crate) async fn run(global: &Global, arguments: &InitArgs) -> Result<(), Fai
     let mut files =
         ConfigFiles { control: ConfigFile::read(machine, "control")?, edge: ConfigFile::read(machine, "edge")? };
     let stage = InitStage::detect(machine, &files);
-    let init = Init::plan(machine, global, arguments, &mut files, stage)?;
+    let tpm = if stage.has_cluster() { None } else { keepers::find_tpm(machine).await? };
+    let init = Init::plan(machine, global, arguments, &mut files, stage, tpm)?;
     if stage.has_cluster() {
         init.check_existing()?;
     } else {
@@ -108,7 +111,7 @@ pub(crate) async fn run(global: &Global, arguments: &InitArgs) -> Result<(), Fai
             init.prepare_key_store().await?;
 
             // If the recovery key goes to stdout, the report goes to stderr.
-            let recovery = Destination::choose(&init.recovery_file, None)?;
+            let recovery = init.choose_delivery()?;
             out = recovery.choose_output(out);
 
             init.create_cluster(&files, &recovery).await?;
@@ -131,17 +134,19 @@ impl<'a> Init<'a> {
     fn plan(
         machine: &'a Machine<'a>,
         global: &'a Global,
-        arguments: &InitArgs,
+        arguments: &'a InitArgs,
         files: &mut ConfigFiles,
         stage: InitStage,
+        tpm: Option<toml::Table>,
     ) -> Result<Self, Failure> {
         let name = machine.arguments.name.as_deref();
         let advertise = machine.arguments.advertise.as_deref().unwrap_or_default();
         let shared = "dashboard = {}".parse().map_err(failed)?;
-        let draft = settings::draft_control(machine, name, advertise, shared)?;
+        let draft = Draft { default_keeper: tpm.clone(), ..settings::draft_control(machine, name, advertise, shared)? };
         let control: ControlConfig = files.control.decide(draft, stage.has_cluster())?;
 
         let mut draft = settings::draft_edge(machine, "edge", name.map(|name| format!("{name}-edge")).as_deref())?;
+        draft.default_keeper = tpm;
         draft.set("control", "endpoints", vec![find_local_address(&control)]);
         let edge: EdgeConfig = files.edge.decide(draft, stage.has_cluster())?;
 
@@ -152,11 +157,13 @@ impl<'a> Init<'a> {
             edge,
             context: global.context.as_deref().unwrap_or("default"),
             account: global.account.as_deref().unwrap_or("default").parse().map_err(misused)?,
-            recovery_file: arguments
-                .recovery_key_file
-                .clone()
-                .unwrap_or_else(|| machine.directory.join("recovery.key")),
+            recovery_file: arguments.recovery_key_file.as_deref(),
+            global,
         })
+    }
+
+    fn choose_delivery(&self) -> Result<KeyDelivery, Failure> {
+        KeyDelivery::choose(self.recovery_file, "--recovery-key-file")
     }
 
     fn check_new(&self) -> Result<(), Failure> {
@@ -173,10 +180,9 @@ impl<'a> Init<'a> {
             )));
         }
 
-        // On the first run, fail if the recovery key file exists. When resuming, the file may have been written by the
-        // interrupted run.
-        if self.stage == InitStage::Fresh {
-            Destination::choose(&self.recovery_file, None)?;
+        // When resuming, the recovery key's file may have been written by the interrupted run.
+        if self.stage == InitStage::Fresh || self.recovery_file.is_none() {
+            self.choose_delivery()?;
         }
         settings::check_new_control(self.machine, &self.control)?;
         settings::check_new_edge(&self.edge)
@@ -200,10 +206,8 @@ impl<'a> Init<'a> {
         let mut steps = Vec::new();
         if !self.stage.has_cluster() {
             steps.push(format!(
-                "create a cluster, the account {}, the context {} and {}",
-                self.account,
-                self.context,
-                self.recovery_file.display()
+                "create a cluster, the account {}, the context {} and a recovery key",
+                self.account, self.context
             ));
         }
         print_dry_run(self.machine, &[&files.control, &files.edge], steps)
@@ -220,7 +224,7 @@ impl<'a> Init<'a> {
     }
 
     /// Writes the configurations and keys, which takes the machine to [`InitStage::Provisioning`].
-    async fn create_cluster(&self, files: &ConfigFiles, recovery: &Destination) -> Result<(), Failure> {
+    async fn create_cluster(&self, files: &ConfigFiles, recovery: &KeyDelivery) -> Result<(), Failure> {
         let dir = &self.machine.directory;
         let marker = dir.join(BOOTSTRAP_MARKER);
         settings::install_certificate(self.machine)?;
@@ -267,28 +271,26 @@ impl<'a> Init<'a> {
         })?;
 
         // Delete the recovery key only if the interrupted run wrote it.
-        if self.recovery_file.is_file() {
-            let hash = runtime::sha256(&fs::read(&self.recovery_file).map_err(failed)?);
+        if let Some(file) = self.recovery_file.filter(|file| file.is_file()) {
+            let hash = runtime::sha256(&fs::read(file).map_err(failed)?);
             if fs::read(self.machine.locate(BOOTSTRAP_MARKER)).is_ok_and(|recorded| recorded == hash.as_bytes()) {
-                RealDisk.remove_file(&self.recovery_file).map_err(failed)?;
+                RealDisk.remove_file(file).map_err(failed)?;
             }
         }
 
         if identity.exists() { fs::remove_dir_all(identity).map_err(failed) } else { Ok(()) }
     }
 
-    async fn bootstrap(&self, recovery: &Destination) -> Result<(), Failure> {
+    async fn bootstrap(&self, recovery: &KeyDelivery) -> Result<(), Failure> {
         let new = bootstrap_cluster(&self.control).map_err(failed)?;
 
         let key = format!("{}\n", new.recovery.text().expose());
-        let mut file = recovery.open()?;
         runtime::write_secret_file(
             self.machine.locate(BOOTSTRAP_MARKER).as_ref(),
             runtime::sha256(key.as_bytes()).as_bytes(),
         )
         .map_err(failed)?;
-        file.write(key.as_bytes())?;
-        file.finish()?;
+        recovery.deliver(&new.recovery, self.global)?;
 
         let edge = EdgeContext { name: self.edge.node.name.to_string(), socket: self.edge.listen.unix.path.clone() };
         let context = Context {
@@ -393,16 +395,20 @@ impl<'a> Init<'a> {
     }
 
     fn list_advice(&self) -> Result<Vec<String>, Failure> {
-        let mut save =
-            "Copy these to a safe place. When the setup is complete, delete them from this machine:".to_owned();
-        let files = [
-            (self.recovery_file.clone(), "the recovery key; no backup can be restored without it"),
-            (Contexts::path()?, "the context, with an administrator's token"),
-        ];
-        for (file, what) in &files {
-            if file.is_file() {
-                save += &format!("\n  {}: {what}", file.display());
-            }
+        let mut advice = Vec::new();
+        if let Some(file) = self.recovery_file.filter(|file| file.is_file()) {
+            advice.push(format!(
+                "Move {} off this machine. That recovery key opens this node and every backup, and no backup can be \
+                 restored without it.",
+                file.display()
+            ));
+        }
+        if Contexts::path()?.is_file() {
+            advice.push(format!(
+                "{} holds an administrator's token, which no keeper protects.\nMove it to your workstation when the \
+                 setup is complete.",
+                Contexts::path()?.display()
+            ));
         }
 
         let tunnel = self.control.dashboard.as_ref().filter(|dashboard| dashboard.url.is_none()).map(|dashboard| {
@@ -421,14 +427,7 @@ impl<'a> Init<'a> {
             tunnel.unwrap_or_default()
         );
 
-        let mut advice = Vec::new();
-        let has_files_to_save = save.contains('\n');
-        if has_files_to_save {
-            advice.push(save);
-        }
-        if self.control.keeper.is_empty() {
-            advice.push(keepers::WITHOUT_KEEPER.to_owned());
-        }
+        advice.extend(keepers::advise(&self.control.keeper));
         advice.push(next);
         Ok(advice)
     }

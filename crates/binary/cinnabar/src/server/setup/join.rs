@@ -115,6 +115,7 @@ impl<'a> Join<'a> {
         let shared = terms.as_ref().map_or("", |terms| &terms.settings).replace("[snapshots]", "[backups]");
         let shared = shared.parse().map_err(failed)?;
         let mut draft = settings::draft_control(machine, self.choose_name(terms.as_ref())?, &advertise, shared)?;
+        draft.default_keeper = if terms.is_some() { keepers::find_tpm(machine).await? } else { None };
         draft.set("join", "voter", true);
         draft.chosen.push(("join", "voter"));
         let mut config: ControlConfig = file.decide(draft, terms.is_none())?;
@@ -152,7 +153,7 @@ impl<'a> Join<'a> {
 
         let next = "Check the voters with `cinnabar cluster status`. Run three or five: with two, losing either stops \
              all writes.";
-        self.report(&settings::describe_control(&config), config.keeper.is_empty(), next.to_owned())
+        self.report(&settings::describe_control(&config), keepers::advise(&config.keeper), next.to_owned())
     }
 
     async fn set_up_edge(mut self, mut file: ConfigFile) -> Result<(), Failure> {
@@ -164,6 +165,7 @@ impl<'a> Join<'a> {
         let machine = &self.machine;
         let has_relays = !self.arguments.relay.is_empty();
         let mut draft = settings::draft_edge(machine, self.role, self.choose_name(terms.as_ref())?)?;
+        draft.default_keeper = if terms.is_some() { keepers::find_tpm(machine).await? } else { None };
         draft.set("control", if has_relays { "relays" } else { "endpoints" }, configured);
         if has_relays {
             draft.chosen.push(("control", "relays"));
@@ -225,7 +227,7 @@ impl<'a> Join<'a> {
 
         let mut facts = vec![(self.role, config.node.name.to_string()), ("keeper", keepers::describe(&config.keeper))];
         facts.extend(exposed.map(|address| ("lookups", format!("https://{address}"))));
-        self.report(&facts, config.keeper.is_empty() && !config.only_relays(), next)
+        self.report(&facts, keepers::advise(&config.keeper).filter(|_| !config.only_relays()), next)
     }
 
     /// Checks the token with the cluster, and moves the upstream that responded to the front. Returns `None` if an
@@ -331,12 +333,10 @@ impl<'a> Join<'a> {
         tokio::time::timeout(self.machine.timeout.saturating_mul(3), joining).await.map_err(timed_out)?.map(drop)
     }
 
-    fn report(&self, facts: &[(&str, String)], lacks_keeper: bool, next: String) -> Result<(), Failure> {
+    fn report(&self, facts: &[(&str, String)], on_keepers: Option<String>, next: String) -> Result<(), Failure> {
         let file = &self.arguments.token_file;
         let mut advice = vec![next];
-        if lacks_keeper {
-            advice.push(keepers::WITHOUT_KEEPER.to_owned());
-        }
+        advice.extend(on_keepers);
         if file.is_file() {
             advice.push(format!("Delete {}: a token with uses left lets anyone join.", file.display()));
         }

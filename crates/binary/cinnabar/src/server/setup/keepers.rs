@@ -7,11 +7,14 @@ use std::{
 };
 
 use cli_core::{
-    Failure, misused,
+    Failure, failed, misused,
     system::{SERVICE_USER, SHARED_DIRECTORY, run_tool},
 };
-use keeper::ENCRYPTED_CREDENTIAL;
-use runtime::{OsEntropy, config::KeeperConfig};
+use keeper::{ENCRYPTED_CREDENTIAL, KeyStore};
+use runtime::{
+    OsEntropy,
+    config::{EdgeConfig, KeeperConfig},
+};
 use seams::Entropy;
 use toml::{Table, Value};
 
@@ -27,9 +30,10 @@ const KINDS: [(&str, &[&str]); 7] = [
     ("file", &["path"]),
     ("command", &["path"]),
 ];
+const TPM_SCRIPT: &str = include_str!("../../../../../../deploy/keepers/tpm");
 /// The keeper scripts by name. They are embedded so that `--dir` works without the installed package.
 const SCRIPTS: [(&str, &str); 3] = [
-    ("tpm", include_str!("../../../../../../deploy/keepers/tpm")),
+    ("tpm", TPM_SCRIPT),
     ("transit", include_str!("../../../../../../deploy/keepers/transit")),
     ("aws-kms", include_str!("../../../../../../deploy/keepers/aws-kms")),
 ];
@@ -38,6 +42,50 @@ const SCRIPTS: [(&str, &str); 3] = [
 const GENERATE_CREDENTIAL: &str =
     "head -c 32 /dev/urandom | systemd-creds encrypt --with-key=tpm2 --tpm2-pcrs=22 --name=keeper - $0 && sync -f $0";
 
+/// The variable with which tpm2-tools find a TPM. The value `none` means that there is none.
+const TCTI_VARIABLE: &str = "TPM2TOOLS_TCTI";
+const TPM_DEVICE: &str = "/dev/tpmrm0";
+
+/// Returns the `tpm` keeper if no option names a keeper, and the machine's TPM can wrap and unwrap a key. A dry run
+/// assumes that it can.
+pub(crate) async fn find_tpm(machine: &Machine<'_>) -> Result<Option<Table>, Failure> {
+    let tcti = std::env::var(TCTI_VARIABLE).ok().filter(|tcti| !tcti.is_empty());
+    let is_present = tcti.as_ref().map_or_else(|| Path::new(TPM_DEVICE).exists(), |tcti| tcti != "none");
+    if !machine.arguments.keeper.is_empty() || !is_present {
+        return Ok(None);
+    }
+
+    let mut keeper = parse_option(machine, "", "tpm")?;
+    if let Some(tcti) = tcti {
+        keeper.insert("env".to_owned(), BTreeMap::from([(TCTI_VARIABLE, tcti)]).into());
+    }
+    let problem = if machine.has_systemd() && nix::unistd::Group::from_name("tss").map_err(failed)?.is_none() {
+        Some("the group tss does not exist: install tpm2-tools".to_owned())
+    } else if machine.arguments.dry_run {
+        None
+    } else {
+        try_tpm(&keeper).await?
+    };
+
+    let Some(problem) = problem else { return Ok(Some(keeper)) };
+    machine.out.warn(&format!("this machine's TPM is not used: {problem}"));
+    Ok(None)
+}
+
+/// Returns why the TPM does not work. Leaves no file behind, because the command may still fail its checks.
+async fn try_tpm(keeper: &Table) -> Result<Option<String>, Failure> {
+    let dir = tempfile::tempdir().map_err(failed)?;
+    let script = dir.path().join("tpm");
+    std::fs::write(&script, TPM_SCRIPT).map_err(failed)?;
+
+    let mut config = EdgeConfig::default();
+    config.node.data_dir = dir.path().to_owned();
+    let command = ["/usr/bin/env", "bash", &script.to_string_lossy()].map(str::to_owned).to_vec();
+    config.keeper = vec![KeeperConfig { command, ..keeper.clone().try_into().map_err(failed)? }];
+    let results = KeyStore::edge(&config).try_keepers().await.map_err(failed)?;
+    Ok(results.into_iter().find_map(|result| result.problem))
+}
+
 pub(crate) fn parse_option(machine: &Machine<'_>, role: &str, text: &str) -> Result<Table, Failure> {
     let mut parts = text.split(',');
     let kind = parts.next();
@@ -45,7 +93,7 @@ pub(crate) fn parse_option(machine: &Machine<'_>, role: &str, text: &str) -> Res
     let (name, required) = KINDS
         .into_iter()
         .find(|(name, _)| Some(*name) == kind)
-        .ok_or_else(|| Failure::usage(format!("--keeper takes one of {names}")))?;
+        .ok_or_else(|| Failure::usage(format!("--keeper takes one of {names}, or `none` alone")))?;
 
     let usage = || {
         Failure::usage(format!(
@@ -189,5 +237,18 @@ pub(crate) fn describe(keepers: &[KeeperConfig]) -> String {
     }
 }
 
-pub(crate) const WITHOUT_KEEPER: &str = "Without a keeper (auto-unseal), anyone who gets this machine's disk or an \
-     image of it can decrypt the secrets.\nTo add one, see docs/operations/auto-unseal.md.";
+/// Says what it means to have no keeper, or only the TPM.
+pub(crate) fn advise(keepers: &[KeeperConfig]) -> Option<String> {
+    let advice = match keepers {
+        [] => {
+            "Without a keeper (auto-unseal), anyone who gets this machine's disk or an image of it can decrypt the \
+             secrets.\nTo add one, see docs/operations/auto-unseal.md."
+        }
+        [only] if only.name == "tpm" => {
+            "The keys are sealed to this machine's TPM, so the disk alone decrypts no secret.\nIf the TPM is lost, a \
+             control node opens with the recovery key, and an edge joins again: see docs/operations/lost-keeper.md."
+        }
+        _ => return None,
+    };
+    Some(advice.to_owned())
+}

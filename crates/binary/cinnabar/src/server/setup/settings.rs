@@ -66,6 +66,7 @@ fn draft_node(machine: &Machine<'_>, role: &str, name: Option<&str>) -> Result<D
         let keepers = arguments
             .keeper
             .iter()
+            .filter(|_| arguments.keeper != ["none"])
             .map(|text| keepers::parse_option(machine, role, text))
             .collect::<Result<Vec<_>, _>>()?;
         draft.settings.insert("keeper".to_owned(), keepers.into());

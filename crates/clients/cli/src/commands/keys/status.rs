@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cli_core::{Failure, Output, Session};
-use display::format_time;
+use display::{format_time, time_or_none};
 use serde::Serialize;
 use types::roughly;
 use wire::v1;
@@ -16,6 +16,34 @@ struct KeyReport {
     rotation: RotationReport,
     root: RootReport,
     keepers: KeepersReport,
+    recovery_key: RecoveryKeyReport,
+}
+
+#[derive(Serialize)]
+struct RecoveryKeyReport {
+    replaced: Option<String>,
+    last_used: Option<String>,
+    /// What the former key can still do.
+    problems: Vec<String>,
+    is_rotating: bool,
+}
+
+impl RecoveryKeyReport {
+    fn new(status: v1::RecoveryKeyStatus) -> Self {
+        let is_rotating = status.rotation.as_ref().is_some_and(|last| last.step() != v1::RecoveryKeyStep::Done);
+        let last = status.rotation.unwrap_or_default();
+        let last_used = time_or_none(status.last_used_ms);
+        Self { replaced: time_or_none(last.began_ms), last_used, problems: last.problems, is_rotating }
+    }
+
+    fn list_fields(&self) -> Vec<(&'static str, String)> {
+        let mut parts =
+            vec![self.replaced.as_ref().map_or("never replaced".to_owned(), |time| format!("replaced {time}"))];
+        parts.extend(self.is_rotating.then(|| "its rotations are unfinished".to_owned()));
+        parts.extend(self.last_used.iter().map(|time| format!("`token recover` used it {time}")));
+        let problems = self.problems.iter().map(|problem| ("former key", problem.clone()));
+        [("recovery key", parts.join("; "))].into_iter().chain(problems).collect()
+    }
 }
 
 #[derive(Serialize)]
@@ -66,6 +94,7 @@ pub(super) async fn run(session: &Session, all_nodes: bool) -> Result<(), Failur
         rotation: reply.rotation.unwrap_or_default().into(),
         root: reply.root.unwrap_or_default().into(),
         keepers: reply.keepers.unwrap_or_default().into(),
+        recovery_key: RecoveryKeyReport::new(reply.recovery.unwrap_or_default()),
     };
 
     if out.is_json() {
@@ -74,7 +103,11 @@ pub(super) async fn run(session: &Session, all_nodes: bool) -> Result<(), Failur
 
     print_epochs(out, &report.domains)?;
     out.line("")?;
-    out.record(&report, &[report.rotation.list_fields(), report.root.list_fields(&report.keepers)].concat())?;
+    out.record(
+        &report,
+        &[report.rotation.list_fields(), report.root.list_fields(&report.keepers), report.recovery_key.list_fields()]
+            .concat(),
+    )?;
     out.line("")?;
     report.keepers.print_nodes(out)?;
     report.keepers.print_problems(out)

@@ -67,6 +67,7 @@ impl History for Services {
             signature: voucher.signature.into(),
             public_key: voucher.public_key.into(),
             expires_ms: voucher.expires.get(),
+            links_encoded: feed::encode_links(&core.consensus.local_state()),
             is_on_hold: core.hold.is_some(),
             wants_replica: core
                 .hold
@@ -110,7 +111,9 @@ impl History for Services {
             return Err(hold::reject_call().into());
         }
         let core = self.0.clone();
-        let adding = crate::keys::run_blocking(move || core.succession.add_addresses(&request.get_ref().addresses));
+        let adding = crate::keys::run_blocking(move || {
+            core.succession.add_addresses(&request.get_ref().addresses, &core.consensus.local_state())
+        });
         let failed = |error| ApiError::new(ErrorKind::Unavailable, format!("cannot update the former nodes: {error}"));
         Ok(Response::new(Replacements { replacements: adding.await?.map_err(failed)? }))
     }

@@ -48,15 +48,15 @@ pub(crate) fn issuing_number(state: &State) -> Result<u32, ApiError> {
     Ok(state.trust()?.map_or(1, |trust| trust.issuing))
 }
 
-/// Seals the CA's key for another control node.
-pub(super) fn share_key(
+/// Seals the CA's key for another control node, or for the recovery key.
+pub(crate) fn share_key(
     core: &Core,
     state: &State,
-    node: NodeId,
+    recipient: impl Into<seal::Recipient>,
     key: &NodePublicKey,
 ) -> Result<AuthorityShare, ApiError> {
     let (_, pkcs8) = open(core, state)?;
-    let bytes = seal_authority(&*core.entropy, core.cluster, node, key, pkcs8.expose()).map_err(not_issued)?;
+    let bytes = seal_authority(&*core.entropy, core.cluster, recipient, key, pkcs8.expose()).map_err(not_issued)?;
     Ok(AuthorityShare { number: issuing_number(state)?, envelope: EnvelopeRecord { bytes } })
 }
 

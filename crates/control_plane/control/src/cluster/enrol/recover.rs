@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use state::{AccessStatement, CommandBody, Principal, Statement};
+use state::{AccessStatement, CommandBody, Modifier, Principal, Statement};
 use types::{Hash, TokenId, UnixMillis};
 use wire::{
     ErrorKind,
@@ -12,7 +12,12 @@ use wire::{
     parse, reason,
 };
 
-use crate::{core::Core, error::ApiError, request::call::Call};
+use crate::{
+    cluster::level::if_supported,
+    core::Core,
+    error::ApiError,
+    request::call::{Call, PlannedCommand},
+};
 
 /// How far the signing time may differ from this node's clock, in either direction. This limits replays.
 const SIGNATURE_AGE_MAX: Duration = Duration::from_secs(300);
@@ -34,7 +39,10 @@ pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -
         return reject(ErrorKind::Precondition, "this cluster was bootstrapped without a recovery key");
     };
     if !feed::is_valid_signature(&recovery.signing_key, &statement.signing_bytes(), &message.signature) {
-        return reject(ErrorKind::Unauthenticated, "this is not the recovery key of this cluster");
+        return reject(
+            ErrorKind::Unauthenticated,
+            "this is not the recovery key of this cluster, or it has been replaced",
+        );
     }
 
     let now = core.now();
@@ -53,7 +61,8 @@ pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -
     // immediately.
     let expires = statement.expires.plus(core.measure_time_lead(&state).unwrap_or_default());
     let body = CommandBody::RecoverAccess { token: statement.token, hash: *statement.hash.as_bytes(), expires };
-    core.propose(call, Principal::Node { node: core.node }, body).await?;
+    let modifiers = Vec::from_iter(if_supported(&state, Modifier::ExpectRecoveryKey(recovery.signing_key))?);
+    core.propose(call, Principal::Node { node: core.node }, PlannedCommand { body, modifiers }).await?;
 
     tracing::warn!(
         token = %statement.token,

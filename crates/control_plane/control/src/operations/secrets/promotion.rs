@@ -32,6 +32,7 @@ use super::{
     sealing::{FoundSecret, RequestedValue, SealedBatch, seal_batch},
 };
 use crate::{
+    cluster::level::if_supported,
     core::Core,
     error::{ApiError, broken, from_rejection, wrong_reply},
     keys,
@@ -39,7 +40,7 @@ use crate::{
         apps::view::resolve_pair,
         operation::{KeyUse, Need, Operation},
         receipts::skip_withdrawals,
-        write::{commit_confirmed, if_supported},
+        write::commit_confirmed,
     },
     request::{
         call::{Call, PlannedCommand},

@@ -125,7 +125,7 @@ fn read_generation_start(cluster: &TestCluster, args: &mut Args<'_>) -> Result<V
     if defect == Some("changed") {
         signed.statement.begins = Position::new(generation, Revision::new(7777));
     }
-    Ok(vec![down(Message::Generation(GenerationBegun { signed_encoded: signed.encode() }))])
+    Ok(vec![down(Message::Generation(GenerationBegun { signed_encoded: signed.encode(), ..Default::default() }))])
 }
 
 /// Parses `checkpoint [time=MS] [of=REVISION] [WRONG]`. The time counts from the start.

@@ -151,7 +151,7 @@ fn find_role_end(
 }
 
 /// An administrator may use the name too, but is then recorded as the token's creator.
-fn is_of_recovery_key(view: &View<'_>, caller: &Operator) -> Result<bool, Halt> {
+pub(crate) fn is_of_recovery_key(view: &View<'_>, caller: &Operator) -> Result<bool, Halt> {
     let item = AccessItem::OperatorToken(caller.token.token_id);
     Ok(caller.token.name == recovery_name()? && view.state.ownership(&item)?.creators.is_empty())
 }

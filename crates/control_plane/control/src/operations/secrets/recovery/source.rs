@@ -254,8 +254,9 @@ fn list_origins(core: &Core, live: &State) -> Result<Vec<Origin>, ApiError> {
     let first = live
         .signer_set_by_version(1)?
         .map(|set| feed::Anchor { first_signer_set: set.hash(core.cluster), recovery: None });
-    let recovery = live.recovery()?.map(|record| Origin::RecoveryKey(record.signing_key));
-    Ok(recovery.into_iter().chain(first.map(Origin::Signers)).collect())
+    let links = live.recovery_links()?;
+    let keys = live.recovery()?.map(|record| record.signing_key).into_iter().chain(links.list_former_keys());
+    Ok(keys.map(Origin::RecoveryKey).chain(first.map(Origin::Signers)).collect())
 }
 
 /// `log_id` is empty for the backup itself.

@@ -13,14 +13,12 @@ use super::{
     resolve::{Resolved, Update},
 };
 use crate::{
+    cluster::level::if_supported,
     core::Core,
     error::{ApiError, convert_check_result},
-    operations::{
-        secrets::{
-            plans::Base,
-            sealing::{RequestedValue, SealedBatch, seal_batch},
-        },
-        write::if_supported,
+    operations::secrets::{
+        plans::Base,
+        sealing::{RequestedValue, SealedBatch, seal_batch},
     },
     request::call::PlannedCommand,
 };
