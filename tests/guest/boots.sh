@@ -241,7 +241,7 @@ joining() {
     local module=/usr/lib/softhsm/libsofthsm2.so
     install_package
     step "a cluster without root or systemd"
-    sudo -u shop cinnabar -q init --advertise 10.0.0.11:8400 --dir first --name first --keeper none --recovery-key-file - >/dev/null
+    sudo -u shop cinnabar -q init --advertise 10.0.0.11:8400 --dir first --name first --keeper none --recovery-key-file first.key >/dev/null
     systemd-run --quiet --uid shop cinnabar server control --config "$PWD/first/control.toml"
     sudo -u shop cinnabar -q app create shop --from .env
 

@@ -127,6 +127,9 @@ fn verify(global: &Global, arguments: &BackupVerify) -> Result<(), Failure> {
         signers: anchor.first_signer_set.to_string(),
     };
     print(out, &report(path, checked, Some(contents), origin))?;
+    if origins.first() != Some(&origin) {
+        out.warn("a former word of the key proves this backup: it is from before the cluster had the first word");
+    }
 
     if epochs.opened < epochs.total {
         return Err(Failure::failed(format!(

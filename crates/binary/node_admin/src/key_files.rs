@@ -8,6 +8,7 @@ use std::{
 use cli_core::{Destination, Failure, Global, Output, failed};
 use restore::is_stdin;
 use runtime::SecretFileError;
+use rustix::fs::FileType;
 use seal::RecoveryKey;
 use zeroize::Zeroizing;
 
@@ -19,7 +20,10 @@ pub fn read_recovery_key(file: Option<&Path>, global: &Global) -> Result<Recover
     };
 
     let text = cli_core::value::decode("recovery key", &text)?;
-    RecoveryKey::parse(&text).map_err(|error| Failure::usage(error.to_string()))
+    // The quick start says to store that line with the key.
+    let lines: Vec<_> = text.lines().filter(|line| !line.trim_start().starts_with("signers")).collect();
+    RecoveryKey::parse(&Zeroizing::new(lines.join(" ")))
+        .map_err(|error| Failure::usage(format!("{error}. A recovery key has only whole words of 60 characters")))
 }
 
 /// Reads a file that only its owner may read.
@@ -43,11 +47,20 @@ impl KeyDelivery {
     /// `option` is the name of the option that has given `file`.
     pub fn choose(file: Option<&Path>, option: &str) -> Result<Self, Failure> {
         match file {
-            Some(file) => Destination::choose(file, None).map(Self::File),
+            Some(file) => {
+                let destination = Destination::choose(file, None)?;
+                if destination.is_stdout() && !is_stdout_read()? {
+                    return Err(Failure::usage(format!(
+                        "stdout is neither a pipe nor a terminal. Write `{option} FILE`: with `>`, running the command \
+                         again would erase the key"
+                    )));
+                }
+                Ok(Self::File(destination))
+            }
             None if io::stdin().is_terminal() && io::stderr().is_terminal() => Ok(Self::Terminal),
             None => Err(Failure::usage(format!(
                 "the recovery key is shown only once: run this command in a terminal, or add `{option} FILE` with a \
-                 place that is not on a node's disk, or `{option} -` for stdout"
+                 place that is not on a node's disk, or `{option} -` for a pipe"
             ))),
         }
     }
@@ -85,6 +98,11 @@ impl KeyDelivery {
         }
         Err(Failure::failed("the key was not entered again, so it is not used: discard it"))
     }
+}
+
+fn is_stdout_read() -> Result<bool, Failure> {
+    let kind = FileType::from_raw_mode(rustix::fs::fstat(io::stdout()).map_err(failed)?.st_mode);
+    Ok(matches!(kind, FileType::Fifo | FileType::Socket) || io::stdout().is_terminal())
 }
 
 impl std::fmt::Display for KeyDelivery {

@@ -58,12 +58,13 @@ pub async fn run(
     };
     let mut result = client.recover_access(sign(&key)).await;
     // A replacement may have been interrupted before it reached the cluster.
-    if let Some(former) = key.with_former().nth(1)
-        && result.as_ref().is_err_and(|error| error.kind() == wire::ErrorKind::Unauthenticated)
-        && let Ok(reply) = client.recover_access(sign(former)).await
-    {
-        session.out.warn("the cluster still has your former key: run `cinnabar key rotate recovery` again");
-        result = Ok(reply);
+    for former in key.with_former().skip(1) {
+        if result.as_ref().is_err_and(|error| error.kind() == wire::ErrorKind::Unauthenticated)
+            && let Ok(reply) = client.recover_access(sign(former)).await
+        {
+            session.out.warn("the cluster still has your former key: run `cinnabar key rotate recovery --resume`");
+            result = Ok(reply);
+        }
     }
     result?;
     deliver_new_token(&session, None, async { Ok(reply) }).await

@@ -31,9 +31,7 @@ struct Report {
 pub async fn run(global: &Global, arguments: &RotateRecovery) -> Result<(), Failure> {
     let mut session = Session::new(global);
     let client = session.control()?;
-    if !arguments.resume {
-        session.out = replace(&session, &client, arguments).await?;
-    }
+    session.out = replace(&session, &client, arguments).await?;
 
     let out = session.out;
     let rotation = follow(&session, &client).await?;
@@ -41,7 +39,7 @@ pub async fn run(global: &Global, arguments: &RotateRecovery) -> Result<(), Fail
     if !problems.is_empty() {
         return Err(Failure::deadline(format!(
             "the cluster has the new recovery key, but the old one is not harmless yet:\n  {}\nCheck again with \
-             `cinnabar key rotate recovery --resume`",
+             `cinnabar key rotate recovery --resume` and the new key",
             problems.join("\n  ")
         )));
     }
@@ -50,9 +48,12 @@ pub async fn run(global: &Global, arguments: &RotateRecovery) -> Result<(), Fail
     if out.is_json() {
         return out.json(&report);
     }
-    out.line(&format!("replaced the recovery key. The old key opens nothing written after {}", report.exposed_until))?;
+    let Report { replaced, exposed_until } = report;
+    out.line(&format!(
+        "the cluster has had this recovery key since {replaced}. The key before it opens nothing written after {exposed_until}"
+    ))?;
     out.line(
-        "It still opens earlier backups and control node images, with their values and SSO client secrets.\n\
+        "That key still opens earlier backups and control node images, with their values and SSO client secrets.\n\
          `cinnabar node exposure recovery-key` lists those values until you rotate them.\n\
          A disk image also has the tokens that were saved on its machine: roll those if an image may have leaked.",
     )
@@ -81,20 +82,21 @@ async fn replace(session: &Session, client: &Client, arguments: &RotateRecovery)
         let is_successor = key.with_former().nth(1)?.public() == given.public();
         is_successor.then_some(key)
     });
-    if earlier.as_ref().is_some_and(is_present) {
+    let is_stored = arguments.resume || earlier.is_some();
+    let mut key = earlier.unwrap_or(given);
+    if is_stored && is_present(&key) {
         return Ok(session.out);
     }
-    let mut key = earlier.unwrap_or(given);
     let wrong_key =
         || Failure::with_kind(ErrorKind::Denied, "this is not the cluster's recovery key, or it has been replaced");
-    key.with_former().find(|key| is_present(key)).ok_or_else(wrong_key)?;
+    let present = key.with_former().position(is_present).ok_or_else(wrong_key)?;
+    check_words(session.out, &status, &key, present)?;
 
     check_allowed(&status, arguments)?;
     let node_key = match &arguments.config {
         Some(path) => Some(read_signing_key(path).await?),
         None => None,
     };
-    let is_stored = !is_present(&key);
     let delivery = if is_stored { None } else { Some(KeyDelivery::choose(arguments.out.as_deref(), "--out")?) };
     session.prompt_to_continue(
         "this also replaces the CA, so join tokens stop working, and other clients need the new CA at once",
@@ -106,14 +108,34 @@ async fn replace(session: &Session, client: &Client, arguments: &RotateRecovery)
         key = key.generate_successor(&OsEntropy).map_err(failed)?;
         delivery.deliver(&key, global)?;
         out = delivery.choose_output(out);
-        out.say(&format!("the new key went to {delivery}. Keep it, whatever happens next: it restores every backup"));
+        out.say(&format!("the new key went to {delivery}. Keep it, whatever happens next. If this command is interrupted, give it to --resume"));
     } else {
         out.say("continuing with the new key of an interrupted run");
     }
 
     let present = key.with_former().find(|key| is_present(key)).ok_or_else(wrong_key)?;
-    client.rotate_recovery_key(sign_request(&status, present, &key, node_key.as_ref())?).await?;
+    let request = sign_request(&status, present, &key, node_key.as_ref())?;
+    client
+        .rotate_recovery_key(v1::RotateRecoveryKeyRequest { confirm_access: arguments.confirm_access, ..request })
+        .await?;
     Ok(out)
+}
+
+/// `present` is the index of the word that the cluster has. Those before it come from interrupted runs.
+fn check_words(out: Output, status: &v1::RecoveryKeyStatus, key: &RecoveryKey, present: usize) -> Result<(), Failure> {
+    let words: Vec<_> = key.with_former().map(|key| key.public().signing).collect();
+    let is_among = |words: &[[u8; 32]], former: &[u8]| words.iter().any(|word| word == former);
+    if status.former_keys.iter().any(|former| is_among(&words[..present], former)) {
+        return Err(Failure::usage("the words of the recovery key are in the wrong order: the newest comes first"));
+    }
+
+    let missing = status.former_keys.iter().filter(|former| !is_among(&words, former)).count();
+    if missing > 0 {
+        out.warn(&format!(
+            "this key lacks {missing} of its former words, so the new one will not restore the backups of their time"
+        ));
+    }
+    Ok(())
 }
 
 /// Fails before the operator stores a key that the cluster would reject.
@@ -125,11 +147,9 @@ fn check_allowed(status: &v1::RecoveryKeyStatus, arguments: &RotateRecovery) -> 
     if status.needs_confirmation && arguments.config.is_none() {
         return Err(Failure::with_kind(
             ErrorKind::Denied,
-            format!(
-                "`token recover` last used this key at {}, so your token may come from it. Use a Super Administrator's \
-                 token from before its first use, or run this on a control node from before that, with --config",
-                date(status.last_used_ms)
-            ),
+            "your token may come from `token recover`, which must not be enough to replace the key. Use a Super \
+             Administrator's token from before its first use, or run this on a control node from before that, with \
+             --config. An upgraded cluster needs --config for its first replacement",
         ));
     }
     Ok(())
@@ -185,7 +205,10 @@ async fn follow(session: &Session, client: &Client) -> Result<v1::RecoveryKeyRot
     loop {
         let reply = client.key_status(v1::KeyStatusRequest { all_nodes: false, newest: true }).await?;
         let rotation = reply.recovery.and_then(|status| status.rotation).ok_or_else(|| {
-            Failure::with_kind(ErrorKind::NotFound, "the cluster has no replacement of its recovery key to resume")
+            Failure::with_kind(
+                ErrorKind::NotFound,
+                "the cluster has never replaced this key: run the command without --resume",
+            )
         })?;
 
         let step = rotation.step();
@@ -216,7 +239,9 @@ async fn list_problems(
     }
 
     let position = rotation.receipt.and_then(|receipt| receipt.position).map(Position::from).unwrap_or_default();
-    match client.wait_live_for_store(None, position, session.global.timeout).await {
+    let has_edges = client.wait_live_for_store(None, position, Duration::ZERO).await?.edges_known > 0;
+    let wait = if has_edges { session.global.timeout } else { Duration::ZERO };
+    match client.wait_live_for_store(None, position, wait).await {
         Ok(_) => {}
         Err(error) if error.error.reason == wire::reason::COMMITTED_NOT_LIVE => {
             problems.push(format!(
@@ -227,12 +252,13 @@ async fn list_problems(
         Err(error) => return Err(error.into()),
     }
 
-    if rotation.first_used_ms != 0 && !is_access_confirmed {
-        problems.push(format!(
-            "`token recover` has used the old key, so its holder may have other access now. Review `cinnabar audit list \
-             --since {}`, revoke what you do not recognise, and add --confirm-access",
-            date(rotation.first_used_ms)
-        ));
+    if rotation.needs_review && !is_access_confirmed {
+        problems.push(
+            "`token recover` may have used a former key, so its holder may have other access now. If `cinnabar audit \
+             list --action recover-access` shows a use, revoke what you do not recognise from that time on. Then add \
+             --confirm-access"
+                .to_owned(),
+        );
     }
     Ok(problems)
 }

@@ -69,6 +69,7 @@ pub fn select(request: &Request<'_>) -> Result<Selection> {
     paths.retain(|path| has_extension(path, "cblog"));
 
     let Some((newest, older)) = all.split_last() else {
+        skipped.extend((!locked.is_empty()).then(|| "the key is another cluster's, or has been replaced".to_owned()));
         let problems = types::join_first(&skipped, 5);
         let separator = if problems.is_empty() { "" } else { ": " };
         bail!("{} holds no backup that this recovery key opens and proves{separator}{problems}", request.dir.display());
@@ -80,9 +81,9 @@ pub fn select(request: &Request<'_>) -> Result<Selection> {
     }
 
     let replayed = replay(request, newest, &paths, None)?;
-    locked.retain(|(_, header)| {
-        header.cluster == newest.header.cluster && (header.position, header.applied) > newest.progress()
-    });
+    locked.retain(|(_, header)| header.cluster == newest.header.cluster);
+    let earlier = locked.extract_if(.., |(_, header)| (header.position, header.applied) <= newest.progress());
+    skipped.extend(earlier.map(|(path, _)| format!("{} needs a word that this recovery key lacks", path.display())));
     let locked_log = replayed.unusable.iter().filter(|(_, error)| matches!(error, BackupError::NotForThisKey { .. }));
     if let Some(path) = locked.iter().map(|(path, _)| path).chain(locked_log.map(|(path, _)| path)).next() {
         bail!(

@@ -73,7 +73,7 @@ pub(crate) fn list_open_epochs(state: &State) -> Result<Vec<KekEpochRecord>> {
 impl Unsigned {
     pub(crate) fn new(state: State, mut inputs: Inputs<'_>, withdrawals: &Withdrawals) -> Result<Self> {
         let mut writes = std::mem::take(&mut inputs.writes);
-        writes.extend(inputs.recovery.list_writes(&state, inputs.node.id, inputs.token.0)?);
+        writes.extend(inputs.recovery.list_writes(&state, inputs.node.id, inputs.token.0, inputs.now)?);
         writes.extend(wrap_keks(&state, &inputs, withdrawals)?);
         if inputs.root.is_some() && state.root_key_retired()?.is_some() {
             // The cluster uses a root key file again. A node with a keeper retires the file by itself.
@@ -117,7 +117,8 @@ impl Unsigned {
             remove,
             writes,
         };
-        let commands = list_commands(&state, withdrawals, inputs.keeps_edges)?;
+        let mut commands = list_commands(&state, withdrawals, inputs.keeps_edges)?;
+        commands.extend(inputs.recovery.list_revocations(&state)?);
         Ok(Self { state, plan, token: inputs.token.0, commands })
     }
 

@@ -1,13 +1,13 @@
 //! A restore installs the operator's newest recovery key, whichever key the backup names. The edges may have learnt
 //! that one, and then reject every former key.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use seal::RecoveryKey;
 use state::{
-    State, Statement as _, TypedKey, Write,
-    record::{LinkStatement, RecoveryLink, RecoveryLinksRecord, RecoveryRecord},
+    CommandBody, State, Statement as _, TypedKey, Write,
+    record::{LinkStatement, RecoveryJobRecord, RecoveryLink, RecoveryLinksRecord, RecoveryRecord, RecoveryStage},
 };
-use types::{ClusterId, NodeId};
+use types::{ClusterId, NodeId, UnixMillis};
 
 use crate::generation::find_cluster;
 
@@ -40,6 +40,10 @@ impl InstalledKey {
             "this is not the recovery key of the backup's cluster, or it has been replaced: use the newest key",
         )?;
 
+        let is_former =
+            |key: &&RecoveryKey| installed.links.list_former_keys().any(|former| former == key.public().signing);
+        ensure!(!keys[..present].iter().any(is_former), "the words of the recovery key are in the wrong order");
+
         for [newer, older] in keys[..=present].array_windows().rev() {
             installed.links.push(sign_link(find_cluster(state)?, older, newer));
             let public = newer.public();
@@ -52,22 +56,62 @@ impl InstalledKey {
         Ok(installed)
     }
 
+    fn replaces_key_of(&self, state: &State) -> Result<bool> {
+        Ok(Self::read(state)?.key.signing_key != self.key.signing_key)
+    }
+
     /// `node` and `token` are those of the restore.
-    pub(crate) fn list_writes(&self, state: &State, node: NodeId, token: [u8; 32]) -> Result<Vec<Write>> {
+    pub(crate) fn list_writes(
+        &self,
+        state: &State,
+        node: NodeId,
+        token: [u8; 32],
+        now: UnixMillis,
+    ) -> Result<Vec<Write>> {
         let write = |key: TypedKey, value| Write { key: key.encode(), value };
-        if Self::read(state)?.key.signing_key != self.key.signing_key {
-            return Ok(vec![
-                write(TypedKey::Recovery, Some(self.key.encode())),
-                write(TypedKey::RecoveryLinks, Some(self.links.encode())),
-                write(TypedKey::RecoveryUse, None),
-                write(TypedKey::RecoveryJob, None),
-            ]);
+        let mut writes = Vec::new();
+        let mut used = state.recovery_use()?;
+        let mut job = state.recovery_job()?;
+        let authority = state.trust()?.map_or(1, |trust| trust.issuing);
+
+        if self.replaces_key_of(state)? {
+            writes.push(write(TypedKey::Recovery, Some(self.key.encode())));
+            writes.push(write(TypedKey::RecoveryLinks, Some(self.links.encode())));
+            job = Some(RecoveryJobRecord {
+                began: now,
+                position: state.position(),
+                waiting: Vec::new(),
+                authority,
+                replaces_authority: false,
+                needs_review: used.take().is_some() || job.is_some_and(|last| last.needs_review),
+                stage: RecoveryStage::NodeKeys,
+            });
         }
 
-        // The restore revokes every control node that could confirm a replacement.
-        let Some(mut used) = state.recovery_use()? else { return Ok(Vec::new()) };
-        used.nodes = vec![node];
-        used.administrators.push(token);
-        Ok(vec![write(TypedKey::RecoveryUse, Some(used.encode()))])
+        // The restore revokes every control node, and replaces the CA.
+        if let Some(used) = &mut used {
+            used.nodes = vec![node];
+            used.administrators.push(token);
+        }
+        if let Some(job) = &mut job {
+            let controls: Vec<_> = state.control_nodes()?.into_iter().map(|(node, _)| node).collect();
+            if job.waiting.extract_if(.., |node| controls.contains(node)).count() > 0 || job.replaces_authority {
+                *job = RecoveryJobRecord {
+                    authority,
+                    replaces_authority: false,
+                    stage: RecoveryStage::NodeKeys,
+                    ..job.clone()
+                };
+            }
+        }
+        writes.push(write(TypedKey::RecoveryUse, used.map(|used| used.encode())));
+        writes.push(write(TypedKey::RecoveryJob, job.map(|job| job.encode())));
+        Ok(writes)
+    }
+
+    /// Revokes the tokens of the key that the restore replaces.
+    pub(crate) fn list_revocations(&self, state: &State) -> Result<Vec<CommandBody>> {
+        let tokens = if self.replaces_key_of(state)? { state.list_recovered_tokens()? } else { Vec::new() };
+        Ok(tokens.into_iter().map(|token| CommandBody::RevokeOperatorToken { token }).collect())
     }
 }

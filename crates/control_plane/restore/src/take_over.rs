@@ -411,7 +411,9 @@ impl<'a> Planner<'a> {
                     "{name} is on the machine of a former control node: add `--keep {name}` if nobody else can have \
                      that disk, or `--revoke {name}`"
                 )),
-                Some(Standing::Sending) => Some(format!("{name} is still sending its replica: try again")),
+                Some(Standing::Sending) => Some(format!(
+                    "{name} is still sending its replica: try again. If that lasts, the recovery key may have been replaced"
+                )),
                 Some(Standing::Waiting) | None => None,
             };
             self.report.blockers.extend(blocker);

@@ -59,7 +59,7 @@ pub enum KeeperError {
         path.display()
     )]
     NoRecoverySlot { path: PathBuf },
-    #[error("the recovery key cannot decrypt {}: check whether the key belongs to another cluster", path.display())]
+    #[error("the recovery key cannot decrypt {}: it may belong to another cluster, or have been replaced", path.display())]
     OtherRecoveryKey { path: PathBuf },
     #[error("cannot {operation} {}", path.display())]
     Io { operation: &'static str, path: PathBuf, source: io::Error },

@@ -137,6 +137,7 @@ impl Replacement<'_> {
             },
             link: restore::sign_link(CLUSTER, &self.old, &self.new),
             confirmed_by: None,
+            is_reviewed: false,
             envelopes: self.seal_envelopes(&self.backup),
         };
         self.operator.commit(CommandBody::ReplaceRecoveryKey(Box::new(new))).await;

@@ -119,7 +119,7 @@ pub struct ClusterInit {
     /// The first control node's configuration file (TOML)
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// Write the recovery key to this new file (mode 0600); `-` is stdout. Otherwise it is shown once, on a terminal
+    /// Write the recovery key to this new file (mode 0600), or with `-` to a pipe. Otherwise it is shown once, on a terminal
     #[arg(long, value_name = "FILE")]
     pub recovery_key_file: Option<PathBuf>,
 }

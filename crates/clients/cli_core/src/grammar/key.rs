@@ -78,18 +78,18 @@ pub enum RotateCommand {
 
 #[derive(Debug, Args)]
 pub struct RotateRecovery {
-    /// The file with the present recovery key, or - for stdin. Without it, you are prompted
+    /// The file with the present recovery key, or with --resume the new one, or - for stdin. Without it, you are prompted
     #[arg(long, value_name = "FILE")]
     pub recovery_key_file: Option<PathBuf>,
-    /// Write the new key to this file, or - for stdout. Without it, a terminal shows the key once
+    /// Write the new key to this file, or - for a pipe. Without it, a terminal shows the key once
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
     /// The configuration of a control node on this machine, which confirms that you own the cluster. Needed after
     /// `token recover`, unless your token is older
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Wait for the last replacement instead of starting a new one
-    #[arg(long, conflicts_with_all = ["recovery_key_file", "out", "config"])]
+    /// Finish the replacement that has made the given key, instead of making another
+    #[arg(long, conflicts_with = "out")]
     pub resume: bool,
     /// Confirm that you have reviewed the access that was granted since `token recover` used the old key
     #[arg(long)]

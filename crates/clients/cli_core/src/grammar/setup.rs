@@ -9,7 +9,7 @@ use clap::Args;
 pub struct InitArgs {
     #[command(flatten)]
     pub machine: MachineArgs,
-    /// Write the recovery key to this new file (mode 0600); `-` is stdout. Otherwise it is shown once, on a terminal
+    /// Write the recovery key to this new file (mode 0600), or with `-` to a pipe. Otherwise it is shown once, on a terminal
     #[arg(long, value_name = "FILE")]
     pub recovery_key_file: Option<PathBuf>,
 }

@@ -11,7 +11,7 @@ use feed::AckRow;
 use runtime::health::Readiness;
 use state::{
     RecordError, State,
-    record::{NodeRecord, NodeRole},
+    record::{NodeRecord, NodeRole, TrustRecord},
 };
 use types::NodeId;
 use wire::{internal::KeeperReport, v1};
@@ -182,8 +182,16 @@ pub(crate) fn find_replacement_step(
         }
     }
 
-    let oldest = state.trust()?.map_or(1, |trust| trust.former.first().map_or(trust.issuing, |former| former.number));
-    Ok(if replaced.authority >= Some(oldest) { v1::KeyReplacement::Authority } else { v1::KeyReplacement::Unspecified })
+    // Nobody needs to act on a CA that the leader replaces and drops by itself.
+    let trust = state.trust()?.unwrap_or_else(|| TrustRecord::first(Vec::new()));
+    let is_due = trust.exposed.is_some() || state.recovery_job()?.is_some_and(|job| job.replaces_authority);
+    let oldest =
+        trust.former.iter().find(|former| former.drop_by.is_none()).map_or(trust.issuing, |former| former.number);
+    Ok(if !is_due && replaced.authority >= Some(oldest) {
+        v1::KeyReplacement::Authority
+    } else {
+        v1::KeyReplacement::Unspecified
+    })
 }
 
 #[cfg(test)]

@@ -38,12 +38,13 @@ pub(super) async fn propose_next_step(core: &Core) -> Result<bool, ApiError> {
 
 /// Whether a node that is running has yet to replace its keys.
 pub(crate) fn expects_node_keys(core: &Core, state: &State, job: &RecoveryJobRecord) -> Result<bool, ApiError> {
-    let is_connected = |node: NodeId| {
-        node == core.node
-            || core.peer_reports.is_connected(node)
-            || core.publisher.acks().row(node).is_some_and(|row| row.connected)
-    };
-    Ok(state.list_nodes_with_old_keys(job)?.into_iter().any(is_connected))
+    Ok(state.list_nodes_with_old_keys(job)?.into_iter().any(|node| is_connected(core, node)))
+}
+
+pub(crate) fn is_connected(core: &Core, node: NodeId) -> bool {
+    node == core.node
+        || core.peer_reports.is_connected(node)
+        || core.publisher.acks().row(node).is_some_and(|row| row.connected)
 }
 
 /// Seals every open KEK and the CA key for `key`.

@@ -368,6 +368,9 @@ pub(crate) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<Repl
     view.put(key::Settings, &settings);
 
     migrate(view, to)?;
+    if to == Feature::ReplaceableRecoveryKey.level() {
+        super::recovery_key::note_unknown_uses(view)?;
+    }
     Ok(ReplyBody::LevelRaised)
 }
 

@@ -88,6 +88,8 @@ pub struct NewRecoveryKey {
     pub link: RecoveryLink,
     /// A control node whose own key has signed the link too.
     pub confirmed_by: Option<NodeId>,
+    /// The operator has done the review that the previous replacement asked for.
+    pub is_reviewed: bool,
     pub envelopes: RecoveryEnvelopes,
 }
 

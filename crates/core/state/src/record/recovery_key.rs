@@ -110,11 +110,11 @@ impl RecoveryLinksRecord {
     }
 }
 
-/// Exists once `token recover` has used the present key. It names who may still replace that key. Control only.
+/// Exists once `token recover` may have used the present key. It names who may still replace that key. Control only.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryUseRecord {
-    pub first: UnixMillis,
-    pub last: UnixMillis,
+    /// `None` if the only uses may be those below feature level 12, which left no record.
+    pub last: Option<UnixMillis>,
     /// The hashes of the tokens that administered the cluster before the first use.
     pub administrators: Vec<[u8; 32]>,
     /// The control nodes of that time.
@@ -132,8 +132,10 @@ pub struct RecoveryJobRecord {
     pub waiting: Vec<NodeId>,
     /// The newest CA that the old key may have opened.
     pub authority: u32,
-    /// When `token recover` first used the old key.
-    pub first_use: Option<UnixMillis>,
+    /// Whether a control node's old keys open the present CA, so that it has yet to be replaced.
+    pub replaces_authority: bool,
+    /// `token recover` may have used a former key, and nobody has confirmed what its tokens did.
+    pub needs_review: bool,
     pub stage: RecoveryStage,
 }
 stored!(RecoveryJobRecord, "a record of the recovery key's replacement");

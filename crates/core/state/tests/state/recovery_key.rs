@@ -27,6 +27,7 @@ fn replace(fixture: &mut Fixture, from: u8, to: u8, envelopes: RecoveryEnvelopes
         key: RecoveryRecord { signing_key: [to; 32], envelope_key: vec![to; 32], first_set: Vec::new() },
         link: RecoveryLink { statement, signature: vec![0; 64] },
         confirmed_by: None,
+        is_reviewed: false,
         envelopes,
     };
     fixture.root(CommandBody::ReplaceRecoveryKey(Box::new(new))).result.map(drop).map_err(|rejection| rejection.kind)
@@ -74,4 +75,23 @@ fn former_key_keeps_no_token_whichever_command_comes_first() {
     assert_eq!(fixture.state.operator_by_id(fixture::token("early")).unwrap(), None);
     assert_eq!(recover(&mut fixture, "late", FIRST), Err(RejectionKind::Precondition));
     recover(&mut fixture, "owner", 10).unwrap();
+}
+
+#[test]
+fn review_stays_due_through_a_second_replacement() {
+    let mut fixture = Fixture::bootstrapped_at(12);
+    recover(&mut fixture, "thief", FIRST).unwrap();
+    replace(&mut fixture, FIRST, 10, seal_for(10)).unwrap();
+    replace(&mut fixture, 10, 11, seal_for(11)).unwrap();
+    assert!(fixture.state.recovery_job().unwrap().unwrap().needs_review);
+}
+
+#[test]
+fn no_token_from_before_the_level_replaces_the_key_without_a_control_node() {
+    let mut fixture = Fixture::bootstrapped_at(11);
+    let to = types::FeatureLevel::new(12);
+    fixture.root(CommandBody::RaiseFeatureLevel { to }).result.unwrap();
+
+    assert_eq!(replace(&mut fixture, FIRST, 10, seal_for(10)), Err(RejectionKind::Denied));
+    assert!(fixture.state.recovery_use().unwrap().unwrap().admits(None, Some(NodeId::new(1))));
 }

@@ -109,6 +109,10 @@ impl Announcer {
         let is_valid = self.serving.now() < expires && replica.state.recovery().ok().flatten().is_some_and(is_signed);
         if is_valid {
             self.reporter.upstreams.vouched_keys().lock().insert(response.public_key.to_vec(), expires);
+        } else if response.is_on_hold {
+            tracing::warn!(
+                "ignoring a restored control node: its recovery key has been replaced, or its voucher has expired"
+            );
         }
         is_valid
     }

@@ -12,7 +12,7 @@ use tests::process::until;
 use super::Fixture;
 
 const ROTATE: &str = "key rotate recovery --recovery-key-file ~/old.key --out ~/recovery.key --yes";
-const RESUME: &str = "key rotate recovery --resume";
+const RESUME: &str = "key rotate recovery --resume --recovery-key-file ~/recovery.key";
 
 impl Fixture {
     async fn with_keeper_and_app() -> Self {
@@ -67,6 +67,7 @@ impl Fixture {
 async fn old_key_with_an_image_and_a_backup_opens_nothing_new() {
     let mut fixture = Fixture::with_keeper_and_app().await;
     fixture.join_reader("web").await;
+    fixture.until_saved("one/backups").await;
     fixture.run(0, "backup save ~/before").await;
     fixture.copy("one/control/identity", "identity");
     fs::create_dir(fixture.at("image")).unwrap();
@@ -74,7 +75,7 @@ async fn old_key_with_an_image_and_a_backup_opens_nothing_new() {
     fixture.put_key_aside();
 
     let report = fixture.run(0, ROTATE).await;
-    assert!(report.contains("The old key opens nothing written after"), "{report}");
+    assert!(report.contains("opens nothing written after"), "{report}");
     let new = fixture.read("recovery.key");
     fixture.run(0, ROTATE).await;
     assert_eq!(fixture.read("recovery.key"), new, "a repeat has made another key");
@@ -205,6 +206,8 @@ async fn new_key_restores_an_earlier_backup_for_edges_that_know_either_key() {
     }
     fixture.until_runs(0, "secret delete shop/OTHER --yes --wait", "").await;
     fixture.run(4, "token recover --recovery-key-file ~/old.key").await;
+    fixture.until_runs(0, &format!("{RESUME} --confirm-access"), "opens nothing").await;
+    assert!(fixture.run(0, "node exposure recovery-key").await.contains("shop/DB"));
     fixture.run_all(&["backup save ~/last", "backup verify ~/last --recovery-key-file ~/word.key"]).await;
 }
 
@@ -282,7 +285,7 @@ async fn thief_of_the_key_alone_cannot_replace_it() {
     let report = fixture.run(7, &format!("{ROTATE} --config ~/one/control.toml")).await;
     assert!(report.contains("--confirm-access"), "{report}");
     fixture.run(0, &format!("{RESUME} --confirm-access")).await;
-    fixture.run(4, "key rotate recovery --recovery-key-file ~/thief.key --yes").await;
+    fixture.run(4, "key rotate recovery --resume --recovery-key-file ~/thief.key --yes").await;
 
     fixture.use_token(&recovered);
     fixture.run(4, "status").await;
@@ -299,4 +302,36 @@ async fn init_without_a_terminal_needs_a_place_for_the_key() {
     let key = fixture.read("recovery.key");
     let found = std::process::Command::new("grep").args(["-rqF", key.trim()]).arg(fixture.at("one")).status();
     assert_eq!(found.unwrap().code(), Some(1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn key_that_never_reached_the_cluster_is_installed_or_replaced_as_asked() {
+    let mut fixture = Fixture::new();
+    fixture.set_up(0, "one", "init --advertise 127.0.0.1").await;
+    fs::remove_file(fixture.at("one/edge.toml")).unwrap();
+    fixture.start("one");
+    fixture.run(0, "node remove one-edge --yes").await;
+    let store_successor = |of: &str, file: &str| {
+        let key = fixture.read_key(of).generate_successor(&runtime::OsEntropy).unwrap();
+        runtime::write_secret_file(&fixture.at(file), key.text().expose().as_bytes()).unwrap();
+    };
+
+    store_successor("recovery.key", "stored.key");
+    fixture.run(0, "key rotate recovery --resume --recovery-key-file ~/stored.key --yes").await;
+    fixture.run(4, "token recover --recovery-key-file ~/recovery.key").await;
+
+    store_successor("stored.key", "leaked.key");
+    fixture.run(0, "key rotate recovery --recovery-key-file ~/leaked.key --out ~/fresh.key --yes").await;
+    fixture.run(4, "token recover --recovery-key-file ~/leaked.key").await;
+    fixture.run(0, "backup verify ~/one/backups --recovery-key-file ~/fresh.key").await;
+
+    // A repeat through `>` would erase the only key.
+    let key = fixture.at("fresh.key").display().to_string();
+    let words = ["key", "rotate", "recovery", "--recovery-key-file", &key, "--out", "-", "--yes"];
+    let mut command =
+        tests::process::command(&words, &[("CINNABAR_CONFIG", fixture.at("contexts.toml").to_str().unwrap())]);
+    assert_eq!(
+        command.stdout(fs::File::create(fixture.at("redirected")).unwrap()).output().unwrap().status.code(),
+        Some(2)
+    );
 }

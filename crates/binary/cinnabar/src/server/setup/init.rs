@@ -105,12 +105,21 @@ pub(crate) async fn run(global: &Global, arguments: &InitArgs) -> Result<(), Fai
         return init.print_plan(&files);
     }
 
+    // If the recovery key goes to stdout, the report goes to stderr.
     let mut out = machine.out;
+    if init.recovery_file == Some(Path::new("-")) {
+        out = out.divert_to_stderr();
+    }
+    if stage == InitStage::Bootstrapping {
+        out.warn("an earlier run was interrupted. Discard any recovery key that it has shown");
+    } else if stage.has_cluster() && init.recovery_file.is_some_and(|file| !file.is_file()) {
+        out.warn("no recovery key is written: the cluster has the one from the first run");
+    }
+
     match stage {
         InitStage::Fresh | InitStage::Bootstrapping => {
             init.prepare_key_store().await?;
 
-            // If the recovery key goes to stdout, the report goes to stderr.
             let recovery = init.choose_delivery()?;
             out = recovery.choose_output(out);
 
@@ -177,6 +186,15 @@ impl<'a> Init<'a> {
             return Err(Failure::usage(format!(
                 "the context {:?} belongs to another cluster: name a new one with --context",
                 self.context
+            )));
+        }
+
+        let key_file = self.recovery_file.map(std::path::absolute).transpose().map_err(misused)?;
+        let copied = [data, &self.edge.node.data_dir, &self.control.backups.folder];
+        if let Some(dir) = copied.into_iter().find(|dir| key_file.as_ref().is_some_and(|file| file.starts_with(dir))) {
+            return Err(Failure::usage(format!(
+                "the recovery key must not lie in {}, which it decrypts",
+                dir.display()
             )));
         }
 

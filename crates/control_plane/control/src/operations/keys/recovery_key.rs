@@ -6,7 +6,10 @@ use std::sync::Arc;
 use seal::NodePublicKey;
 use state::{
     CommandBody, CommandKind, GrantScope, NewRecoveryKey, Principal, State, Statement as _,
-    record::{LinkStatement, OriginStatement, RecoveryJobRecord, RecoveryLink, RecoveryRecord, RecoveryStage},
+    record::{
+        LinkStatement, NodeRecord, NodeRole, OriginStatement, RecoveryJobRecord, RecoveryLink, RecoveryRecord,
+        RecoveryStage,
+    },
 };
 use types::{NodeId, UnixMillis};
 use wire::{
@@ -76,6 +79,7 @@ fn plan_replacement(
         key,
         link: RecoveryLink { statement, signature: message.link_signature.to_vec() },
         confirmed_by: signer.map(|signer| signer.node).filter(is_member),
+        is_reviewed: message.confirm_access,
     })))
 }
 
@@ -90,18 +94,19 @@ pub(super) fn show_status(
 
     Ok(Some(v1::RecoveryKeyStatus {
         signing_key: key.signing_key.to_vec().into(),
+        former_keys: state.recovery_links()?.list_former_keys().map(|key| key.to_vec().into()).collect(),
         cluster_id: origin.cluster.to_string(),
         generation: origin.generation.get(),
         signers: origin.signer_set_hash.to_string(),
         is_replaceable: state.feature_level()? >= CommandKind::ReplaceRecoveryKey.level(),
-        last_used_ms: used.as_ref().map_or(0, |used| used.last.get()),
+        last_used_ms: used.as_ref().and_then(|used| used.last).map_or(0, UnixMillis::get),
         needs_confirmation: used.is_some_and(|used| !used.admits(token, None)),
         rotation: state.recovery_job()?.map(|job| show_rotation(core, state, &job)).transpose()?,
     }))
 }
 
 fn show_rotation(core: &Core, state: &State, job: &RecoveryJobRecord) -> Result<v1::RecoveryKeyRotation, ApiError> {
-    let mut problems = list_node_problems(state, job)?;
+    let mut problems = list_node_problems(core, state, job)?;
     let former =
         state.trust()?.into_iter().flat_map(|trust| trust.former).rfind(|former| former.number <= job.authority);
 
@@ -142,20 +147,23 @@ fn show_rotation(core: &Core, state: &State, job: &RecoveryJobRecord) -> Result<
         step: step.into(),
         rotated_ms: job.rotated_at().map_or(0, UnixMillis::get),
         problems,
-        first_used_ms: job.first_use.map_or(0, UnixMillis::get),
+        needs_review: job.needs_review,
     })
 }
 
-fn list_node_problems(state: &State, job: &RecoveryJobRecord) -> Result<Vec<String>, ApiError> {
+fn list_node_problems(core: &Core, state: &State, job: &RecoveryJobRecord) -> Result<Vec<String>, ApiError> {
     let mut problems = Vec::new();
     for node in state.list_nodes_with_old_keys(job)? {
-        problems.extend(state.node(node)?.map(|record| {
-            format!(
-                "{0} has not replaced its keys, so an old image of its machine opens new values: start it, or run \
-                 `cinnabar node revoke {0}`",
-                record.name
-            )
-        }));
+        let Some(NodeRecord { name, role, .. }) = state.node(node)? else { continue };
+        let advice = if keys::recovery_key::is_connected(core, node) {
+            "check its keeper and its log".to_owned()
+        } else {
+            format!("start it, or run `cinnabar node revoke {name}`")
+        };
+        let effect = if role == NodeRole::Control { ". The CA then changes again" } else { "" };
+        problems.push(format!(
+            "{name} has not replaced its keys, so an old image of its machine opens new values: {advice}{effect}"
+        ));
     }
 
     for found in state.each_node() {

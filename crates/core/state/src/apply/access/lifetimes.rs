@@ -11,9 +11,8 @@
 
 use types::UnixMillis;
 
-use super::operators::recovery_name;
 use crate::{
-    AccessItem, CommandBody, Feature, Operator, Principal, Reason, State,
+    CommandBody, Feature, Operator, Principal, Reason, State,
     apply::{Halt, Identity, Verdict, View, gate, reject, verdict::split_rejection},
     key,
     properties::Issues,
@@ -111,7 +110,7 @@ fn find_end(
     body: &CommandBody,
     issued: &Issued,
 ) -> Result<Option<UnixMillis>, Halt> {
-    if !view.supports(Feature::LimitedLifetimes)? || is_of_recovery_key(view, caller)? {
+    if !view.supports(Feature::LimitedLifetimes)? || view.state.is_of_recovery_key(&caller.token)? {
         return Ok(None);
     }
 
@@ -148,10 +147,4 @@ fn find_role_end(
         }
     }
     Ok(None)
-}
-
-/// An administrator may use the name too, but is then recorded as the token's creator.
-pub(crate) fn is_of_recovery_key(view: &View<'_>, caller: &Operator) -> Result<bool, Halt> {
-    let item = AccessItem::OperatorToken(caller.token.token_id);
-    Ok(caller.token.name == recovery_name()? && view.state.ownership(&item)?.creators.is_empty())
 }

@@ -13,6 +13,7 @@ use crate::{
     state::{member_of, own_account},
 };
 
+pub(crate) const RECOVERY_NAME: &str = "recovery";
 pub(crate) const RECOVERY_GRANT: Grant = Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster };
 
 /// The fields of a new operator token that come from the command. When a token is replaced and `expires` is `None`, the
@@ -44,7 +45,7 @@ pub(crate) fn recover(view: &mut View<'_>, new: &NewToken) -> Verdict<ReplyBody>
 
 /// The principal name for the holder of the recovery key.
 pub(crate) fn recovery_name() -> Result<PrincipalName, Halt> {
-    "recovery".parse().map_err(|_| Halt::Broken { what: "the recovery token name is invalid" })
+    RECOVERY_NAME.parse().map_err(|_| Halt::Broken { what: "the recovery token name is invalid" })
 }
 
 fn check_grant_count(grants: &[Grant]) -> Verdict<()> {

@@ -1,22 +1,23 @@
 //! Replaces the recovery key, and then everything that it could open, since feature level 12. The protocol is in
 //! `docs/internals/recovery-key.md`.
 
-use types::{NodeId, host_of_node};
+use types::{NodeId, TokenId, host_of_node};
 
 use super::{deks, kek_rotation, keks, reseal};
 use crate::{
-    EnvelopeHolder, Feature, Keyspace, Modifier, NewRecoveryKey, Prefix, Propagated, Reason, RecordError,
+    AccessItem, EnvelopeHolder, Feature, Keyspace, Modifier, NewRecoveryKey, Prefix, Propagated, Reason, RecordError,
     RecoveryEnvelopes, ReplyBody, State,
     apply::{
         Halt, Identity, Verdict, View,
-        access::{lifetimes, operators},
+        access::operators,
         nodes::{authorities, enrolment},
         reject,
     },
     key,
-    limits::{ITEMS_MAX, WRAP_BYTES_MAX},
+    limits::{ITEMS_MAX, PAGE_MAX, WRAP_BYTES_MAX},
     record::{
-        KekState, NodeRecord, NodeRole, RecoveryJobRecord, RecoveryLinksRecord, RecoveryStage, RecoveryUseRecord,
+        KekState, NodeRecord, NodeRole, OperatorTokenRecord, RecoveryJobRecord, RecoveryLinksRecord, RecoveryStage,
+        RecoveryUseRecord,
     },
 };
 
@@ -37,12 +38,21 @@ pub(crate) fn note_use(view: &mut View<'_>) -> Verdict<()> {
             for token in operators::list_administrators(view)?.into_iter().take(ITEMS_MAX) {
                 administrators.extend(view.read(key::OperatorTokenId { token })?);
             }
-            let nodes = view.state.control_nodes()?.into_iter().map(|(node, _)| node).collect();
-            RecoveryUseRecord { first: view.time, last: view.time, administrators, nodes }
+            RecoveryUseRecord { last: None, administrators, nodes: list_control_nodes(view)? }
         }
     };
-    view.put(key::RecoveryUse, &RecoveryUseRecord { last: view.time, ..record });
+    view.put(key::RecoveryUse, &RecoveryUseRecord { last: Some(view.time), ..record });
     Ok(())
+}
+
+/// Runs when the cluster reaches the feature level. Any of its tokens may come from `token recover`.
+pub(crate) fn note_unknown_uses(view: &mut View<'_>) -> Result<(), Halt> {
+    view.put(key::RecoveryUse, &RecoveryUseRecord { nodes: list_control_nodes(view)?, ..RecoveryUseRecord::default() });
+    Ok(())
+}
+
+fn list_control_nodes(view: &View<'_>) -> Result<Vec<NodeId>, Halt> {
+    Ok(view.state.control_nodes()?.into_iter().map(|(node, _)| node).collect())
 }
 
 pub(crate) fn replace(view: &mut View<'_>, identity: &Identity, new: &NewRecoveryKey) -> Verdict<ReplyBody> {
@@ -71,14 +81,8 @@ pub(crate) fn replace(view: &mut View<'_>, identity: &Identity, new: &NewRecover
     view.delete(key::RecoveryUse);
     put_envelopes(view, &new.envelopes)?;
 
-    let mut operators = Vec::new();
-    operators::visit_operators(view, |operator| operators.push(operator.clone()))?;
-    for operator in operators {
-        let token = operator.token.token_id;
-        if Some(token) != caller
-            && lifetimes::is_of_recovery_key(view, &operator)?
-            && let Some(hash) = view.read(key::OperatorTokenId { token })?
-        {
+    for token in view.state.list_recovered_tokens()?.into_iter().filter(|token| Some(*token) != caller) {
+        if let Some(hash) = view.read(key::OperatorTokenId { token })? {
             operators::remove(view, token, hash)?;
         }
     }
@@ -96,7 +100,9 @@ pub(crate) fn replace(view: &mut View<'_>, identity: &Identity, new: &NewRecover
         position: view.next_position()?,
         waiting,
         authority: read_issuing(view)?,
-        first_use: used.map(|used| used.first),
+        replaces_authority: true,
+        needs_review: used.is_some()
+            || !new.is_reviewed && view.read(key::RecoveryJob)?.is_some_and(|last| last.needs_review),
         stage: RecoveryStage::NodeKeys,
     };
     view.put(key::RecoveryJob, &job);
@@ -111,14 +117,21 @@ pub(crate) fn step(view: &mut View<'_>, envelopes: &RecoveryEnvelopes) -> Verdic
     put_envelopes(view, envelopes)?;
 
     let waiting = view.state.list_nodes_with_old_keys(&job)?;
+    for node in job.waiting.iter().filter(|node| !waiting.contains(node)) {
+        // An edge has no envelope of the CA key.
+        job.replaces_authority |= view.state.node_even_former(*node)?.is_some_and(|own| own.role == NodeRole::Control);
+    }
+
     job.stage = match job.stage {
         RecoveryStage::Keks if waiting == job.waiting => {
             // A reseal that runs already may have used data keys from before the new KEKs.
             deks::begin_era(view)?;
             reseal::start(view)?;
             // By now, no new CA can be under way with an envelope for a node's old key.
-            authorities::mark_exposed(view)?;
-            job.authority = read_issuing(view)?;
+            if std::mem::take(&mut job.replaces_authority) {
+                authorities::mark_exposed(view)?;
+                job.authority = read_issuing(view)?;
+            }
             RecoveryStage::Values
         }
         RecoveryStage::Values if waiting == job.waiting => {
@@ -176,6 +189,22 @@ impl State {
         self.read_control(key::RecoveryUse)
     }
 
+    /// The tokens that `token recover` or a restore has made.
+    pub fn list_recovered_tokens(&self) -> Result<Vec<TokenId>, RecordError> {
+        let mut tokens = Vec::new();
+        for operator in crate::read_all_pages(|after| self.operators(after, PAGE_MAX, |_| true)) {
+            let token = operator?.token;
+            tokens.extend(self.is_of_recovery_key(&token)?.then_some(token.token_id));
+        }
+        Ok(tokens)
+    }
+
+    /// An administrator may use the name too, but is then recorded as the token's creator.
+    pub(crate) fn is_of_recovery_key(&self, token: &OperatorTokenRecord) -> Result<bool, RecordError> {
+        let item = AccessItem::OperatorToken(token.token_id);
+        Ok(token.name.as_str() == operators::RECOVERY_NAME && self.ownership(&item)?.creators.is_empty())
+    }
+
     pub fn recovery_job(&self) -> Result<Option<RecoveryJobRecord>, RecordError> {
         self.read_control(key::RecoveryJob)
     }
@@ -197,7 +226,7 @@ impl State {
             RecoveryStage::Keks => self.kek_rotation()?.is_none(),
             RecoveryStage::Values => {
                 self.read_control(key::Reseal { store: None })?.is_none_or(|reseal| reseal.ended.is_some())
-                    && self.trust()?.is_some_and(|trust| trust.issuing > job.authority)
+                    && self.trust()?.is_none_or(|trust| trust.exposed.is_none())
             }
             RecoveryStage::Rotated { .. } => false,
         };
