@@ -90,6 +90,10 @@ fn review_stays_due_through_a_second_replacement() {
 fn no_token_from_before_the_level_replaces_the_key_without_a_control_node() {
     let mut fixture = Fixture::bootstrapped_at(11);
     let to = types::FeatureLevel::new(12);
+    fixture
+        .apply_as_node(CommandBody::UpdateNode { node: NodeId::new(1), address: None, feature_level: to })
+        .result
+        .unwrap();
     fixture.root(CommandBody::RaiseFeatureLevel { to }).result.unwrap();
 
     assert_eq!(replace(&mut fixture, FIRST, 10, seal_for(10)), Err(RejectionKind::Denied));
