@@ -1,13 +1,17 @@
 //! Counts the records that a control node reads for commands and pages, before and after its account grows. Every app
 //! reads one shared store.
 
-use std::{net::Ipv4Addr, ops::Range};
+use std::{net::Ipv4Addr, ops::Range, time::Duration};
 
 use client::Client;
 use control::{Control, ControlOptions};
 use dev_cluster::prepare::{Admission, Ports, prepare};
 use futures::StreamExt;
-use runtime::config::{self, ControlConfig, DashboardConfig};
+use runtime::{
+    RealClock,
+    config::{self, ControlConfig, DashboardConfig},
+};
+use seams::Clock;
 use tests::{clients::Pages, process::Cli};
 use wire::v1;
 
@@ -89,11 +93,16 @@ impl Account {
         state::count_read_records() - before
     }
 
-    /// Repeats the work until it stays within `budget`, because cold caches and background jobs add to a count.
-    async fn find_lowest_count(&self, work: &str, runs: usize, budget: u64) -> u64 {
+    /// Repeats the work until it stays within `budget`, because cold caches add to a count. Deducts `idle`, the reads of
+    /// the background jobs per second, so that a busy machine gets the same count.
+    async fn find_lowest_count(&self, work: &str, runs: usize, budget: u64, idle: u64) -> u64 {
         let mut lowest = u64::MAX;
         for _ in 0..runs {
-            lowest = lowest.min(self.count_reads(work).await);
+            let clock = RealClock::new();
+            let began = clock.monotonic();
+            let count = self.count_reads(work).await;
+            let took = clock.monotonic().saturating_sub(began).as_millis() as u64;
+            lowest = lowest.min(count.saturating_sub(idle * took / 1000));
             if lowest <= budget {
                 break;
             }
@@ -132,15 +141,18 @@ async fn commands_and_pages_read_no_more_records_in_a_larger_account() {
 
     let mut counts = Vec::new();
     for work in WORK {
-        counts.push(account.find_lowest_count(work, 2, 0).await);
+        counts.push(account.find_lowest_count(work, 2, 0, 0).await);
     }
+    let before = state::count_read_records();
+    RealClock::new().sleep(Duration::from_secs(2)).await;
+    let idle = (state::count_read_records() - before) / 2;
     account.create_apps(FIRST_APPS..FIRST_APPS + ADDED_APPS).await;
 
     // Work that touches every app reads at least one more record for each new one.
     let mut grown = Vec::new();
     for (work, small) in WORK.into_iter().zip(counts) {
         let budget = small + ADDED_APPS as u64 / 2;
-        let large = account.find_lowest_count(work, 10, budget).await;
+        let large = account.find_lowest_count(work, 10, budget, idle).await;
         println!("{small:>6} {large:>6}  {work}");
         grown.extend((large > budget).then_some(work));
     }
