@@ -19,11 +19,11 @@ const DEFAULT_CONTEXT: &str = "default";
 pub async fn run(global: &Global, arguments: &ClusterInit) -> Result<(), Failure> {
     let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
     let name = global.context.clone().unwrap_or_else(|| DEFAULT_CONTEXT.to_owned());
+    check(&config, &name).map_err(misused)?;
     let delivery = KeyDelivery::choose(arguments.recovery_key_file.as_deref(), "--recovery-key-file")?;
     let out = delivery.choose_output(Output::new(global));
     let plan = Plan { config: &config, arguments, delivery, name: &name, global };
 
-    plan.check().map_err(misused)?;
     let store = KeyStore::control(&config);
     require_working_keepers(&store).await.map_err(failed)?;
 
@@ -35,6 +35,38 @@ pub async fn run(global: &Global, arguments: &ClusterInit) -> Result<(), Failure
     })
 }
 
+/// Runs every check that is possible before anything is created.
+fn check(config: &ControlConfig, name: &str) -> Result<()> {
+    let data = &config.node.data_dir;
+    let entry = runtime::first_entry(data).with_context(|| format!("cannot read {}", data.display()))?;
+    if let Some(entry) = entry {
+        bail!(
+            "{} is not empty: it contains {}. Choose another node.data_dir, or move these files elsewhere",
+            data.display(),
+            entry.display()
+        );
+    }
+
+    let layout = Layout::control(config);
+    let node_files = [&layout.tls.cert, &layout.tls.key, &layout.tls.ca, &layout.envelope_key, &layout.signers];
+    if let Some(existing) = node_files.into_iter().chain(&layout.signing_key).find(|file| file.exists()) {
+        bail!("{} already exists: move it elsewhere, or set different paths in [tls] and [keys]", existing.display());
+    }
+
+    if config.listen.grpc.port() == 0 && config.listen.advertise.is_none() {
+        bail!("listen.grpc has port 0: choose a fixed port so that other nodes can connect");
+    }
+
+    if Contexts::load(&Contexts::path()?)?.contexts.contains_key(name) {
+        bail!(
+            "context {:?} already exists: choose another name with --context, or remove it with `cinnabar \
+                 context remove`",
+            name
+        );
+    }
+    Ok(())
+}
+
 struct Plan<'a> {
     config: &'a ControlConfig,
     arguments: &'a ClusterInit,
@@ -44,41 +76,6 @@ struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    /// Runs every check that is possible before anything is created.
-    fn check(&self) -> Result<()> {
-        let data = &self.config.node.data_dir;
-        let entry = runtime::first_entry(data).with_context(|| format!("cannot read {}", data.display()))?;
-        if let Some(entry) = entry {
-            bail!(
-                "{} is not empty: it contains {}. Choose another node.data_dir, or move these files elsewhere",
-                data.display(),
-                entry.display()
-            );
-        }
-
-        let layout = Layout::control(self.config);
-        let node_files = [&layout.tls.cert, &layout.tls.key, &layout.tls.ca, &layout.envelope_key, &layout.signers];
-        if let Some(existing) = node_files.into_iter().chain(&layout.signing_key).find(|file| file.exists()) {
-            bail!(
-                "{} already exists: move it elsewhere, or set different paths in [tls] and [keys]",
-                existing.display()
-            );
-        }
-
-        if self.config.listen.grpc.port() == 0 && self.config.listen.advertise.is_none() {
-            bail!("listen.grpc has port 0: choose a fixed port so that other nodes can connect");
-        }
-
-        if Contexts::load(&Contexts::path()?)?.contexts.contains_key(self.name) {
-            bail!(
-                "context {:?} already exists: choose another name with --context, or remove it with `cinnabar \
-                 context remove`",
-                self.name
-            );
-        }
-        Ok(())
-    }
-
     async fn execute(&self, store: KeyStore, out: Output) -> Result<()> {
         let had_root = self.config.keys.root.exists();
         let new = bootstrap_cluster(self.config)?;

@@ -60,7 +60,7 @@ impl KeyDelivery {
             None if io::stdin().is_terminal() && io::stderr().is_terminal() => Ok(Self::Terminal),
             None => Err(Failure::usage(format!(
                 "the recovery key is shown only once: run this command in a terminal, or add `{option} FILE` with a \
-                 place that is not on a node's disk, or `{option} -` for a pipe"
+                 place that is not on a node's disk"
             ))),
         }
     }

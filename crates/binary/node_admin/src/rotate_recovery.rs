@@ -29,9 +29,9 @@ struct Report {
 }
 
 pub async fn run(global: &Global, arguments: &RotateRecovery) -> Result<(), Failure> {
-    let mut session = Session::new(global);
+    let session = Session::new(global);
     let client = session.control()?;
-    session.out = replace(&session, &client, arguments).await?;
+    replace(&session, &client, arguments).await?;
 
     let out = session.out;
     let rotation = follow(&session, &client).await?;
@@ -69,8 +69,8 @@ async fn read_status(client: &Client) -> Result<v1::RecoveryKeyStatus, Failure> 
     })
 }
 
-/// Gives the cluster its new key, unless an earlier run has. Returns where to print the summary.
-async fn replace(session: &Session, client: &Client, arguments: &RotateRecovery) -> Result<Output, Failure> {
+/// Gives the cluster its new key, unless an earlier run has.
+async fn replace(session: &Session, client: &Client, arguments: &RotateRecovery) -> Result<(), Failure> {
     let global = &session.global;
     let status = read_status(client).await?;
     let is_present = |key: &RecoveryKey| status.signing_key == key.public().signing[..];
@@ -84,13 +84,13 @@ async fn replace(session: &Session, client: &Client, arguments: &RotateRecovery)
     });
     let is_stored = arguments.resume || earlier.is_some();
     let mut key = earlier.unwrap_or(given);
-    if is_stored && is_present(&key) {
-        return Ok(session.out);
-    }
     let wrong_key =
         || Failure::with_kind(ErrorKind::Denied, "this is not the cluster's recovery key, or it has been replaced");
     let present = key.with_former().position(is_present).ok_or_else(wrong_key)?;
     check_words(session.out, &status, &key, present)?;
+    if is_stored && present == 0 {
+        return Ok(());
+    }
 
     check_allowed(&status, arguments)?;
     let node_key = match &arguments.config {
@@ -98,16 +98,20 @@ async fn replace(session: &Session, client: &Client, arguments: &RotateRecovery)
         None => None,
     };
     let delivery = if is_stored { None } else { Some(KeyDelivery::choose(arguments.out.as_deref(), "--out")?) };
+    if matches!(&delivery, Some(KeyDelivery::File(file)) if file.is_stdout()) {
+        return Err(Failure::usage(
+            "--out must name a file: a repeated pipeline would overwrite the only copy of the key",
+        ));
+    }
     session.prompt_to_continue(
         "this also replaces the CA, so join tokens stop working, and other clients need the new CA at once",
         arguments.yes,
     )?;
 
-    let mut out = session.out;
+    let out = session.out;
     if let Some(delivery) = delivery {
         key = key.generate_successor(&OsEntropy).map_err(failed)?;
         delivery.deliver(&key, global)?;
-        out = delivery.choose_output(out);
         out.say(&format!("the new key went to {delivery}. Keep it, whatever happens next. If this command is interrupted, give it to --resume"));
     } else {
         out.say("continuing with the new key of an interrupted run");
@@ -118,7 +122,7 @@ async fn replace(session: &Session, client: &Client, arguments: &RotateRecovery)
     client
         .rotate_recovery_key(v1::RotateRecoveryKeyRequest { confirm_access: arguments.confirm_access, ..request })
         .await?;
-    Ok(out)
+    Ok(())
 }
 
 /// `present` is the index of the word that the cluster has. Those before it come from interrupted runs.
@@ -132,7 +136,7 @@ fn check_words(out: Output, status: &v1::RecoveryKeyStatus, key: &RecoveryKey, p
     let missing = status.former_keys.iter().filter(|former| !is_among(&words, former)).count();
     if missing > 0 {
         out.warn(&format!(
-            "this key lacks {missing} of its former words, so the new one will not restore the backups of their time"
+            "this key lacks {missing} of its former words, so it does not restore the backups of their time, and neither does its successor"
         ));
     }
     Ok(())
@@ -254,9 +258,9 @@ async fn list_problems(
 
     if rotation.needs_review && !is_access_confirmed {
         problems.push(
-            "`token recover` may have used a former key, so its holder may have other access now. If `cinnabar audit \
-             list --action recover-access` shows a use, revoke what you do not recognise from that time on. Then add \
-             --confirm-access"
+            "`token recover` may have used a former key, so its holder may have other access now. Without an account, \
+             `cinnabar audit list --action recover-access` lists the uses. Revoke what you do not recognise since the \
+             first, and add --confirm-access"
                 .to_owned(),
         );
     }

@@ -37,7 +37,7 @@ impl Output {
         Self { is_lossy: true, ..self }
     }
 
-    pub fn divert_to_stderr(self) -> Self {
+    pub(crate) fn divert_to_stderr(self) -> Self {
         Self { is_diverted: true, ..self }
     }
 

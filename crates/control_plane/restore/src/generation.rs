@@ -13,7 +13,7 @@ use state::{
     limits::PAGE_MAX,
     record::{EnvelopeRecord, KekEpochRecord, KekState, MemberKey, NodeRecord, NodeRole, OperatorTokenRecord},
 };
-use types::{ClusterId, KekEpoch, KeyDomain, LogIndex, NodeId, Position, Revision, UnixMillis};
+use types::{ClusterId, FeatureLevel, KekEpoch, KeyDomain, LogIndex, NodeId, Position, Revision, UnixMillis};
 
 use crate::{
     recovery_key::InstalledKey,
@@ -28,6 +28,8 @@ pub(crate) struct Inputs<'a> {
     pub(crate) signing_key: [u8; 32],
     pub(crate) root: Option<&'a FileRoot>,
     pub(crate) recovery: InstalledKey,
+    /// The generation only serves the hold, and keeps its feature level for the comparison with the backup.
+    pub(crate) is_held: bool,
     /// The operator token of the restore, with its hash.
     pub(crate) token: ([u8; 32], OperatorTokenRecord),
     /// The highest position that an edge is known to have.
@@ -46,6 +48,7 @@ pub(crate) struct Unsigned {
     plan: GenerationPlan,
     token: [u8; 32],
     commands: Vec<CommandBody>,
+    level: FeatureLevel,
 }
 
 pub(crate) struct Begun {
@@ -119,7 +122,8 @@ impl Unsigned {
         };
         let mut commands = list_commands(&state, withdrawals, inputs.keeps_edges)?;
         commands.extend(inputs.recovery.list_revocations(&state)?);
-        Ok(Self { state, plan, token: inputs.token.0, commands })
+        let level = if inputs.is_held { FEATURE_LEVEL_MIN } else { inputs.recovery.find_level(&state)? };
+        Ok(Self { state, plan, token: inputs.token.0, commands, level })
     }
 
     /// `sign` gets the bytes of the generation's statement.
@@ -127,7 +131,7 @@ impl Unsigned {
         let generation = state::begin_generation(&self.state, &self.plan, sign)?;
         let mut begun = Begun { state: generation.state, signed: generation.signed, audit: vec![generation.audit] };
 
-        while begun.state.feature_level()? < FEATURE_LEVEL_MIN {
+        while begun.state.feature_level()? < self.level {
             let to = begun.state.feature_level()?.next().context("feature levels are exhausted")?;
             self.apply(&mut begun, CommandBody::RaiseFeatureLevel { to })?;
         }

@@ -151,7 +151,7 @@ impl RestoredNode {
         let mut state = source.state.clone();
         let newest = source.newest();
         let cluster = find_cluster(&state)?;
-        let installed = InstalledKey::continue_to(newest, recovery)?;
+        let installed = InstalledKey::continue_to(newest, &source.state, recovery)?;
         let now = RealClock::new().wall();
 
         // The random part keeps two restores of one backup from sharing an id.
@@ -220,6 +220,7 @@ impl RestoredNode {
             signing_key: keys.signing.public(),
             root: root.as_ref(),
             recovery: installed,
+            is_held: !is_clone,
             token: (token.hash(), token_record),
             highest: newest.position(),
             keeps_edges: !is_clone,

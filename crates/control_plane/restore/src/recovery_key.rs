@@ -4,10 +4,10 @@
 use anyhow::{Context, Result, ensure};
 use seal::RecoveryKey;
 use state::{
-    CommandBody, State, Statement as _, TypedKey, Write,
+    CommandBody, CommandKind, FEATURE_LEVEL_MIN, State, Statement as _, TypedKey, Write,
     record::{LinkStatement, RecoveryJobRecord, RecoveryLink, RecoveryLinksRecord, RecoveryRecord, RecoveryStage},
 };
-use types::{ClusterId, NodeId, UnixMillis};
+use types::{ClusterId, FeatureLevel, NodeId, UnixMillis};
 
 use crate::generation::find_cluster;
 
@@ -22,19 +22,24 @@ pub fn sign_link(cluster: ClusterId, from: &RecoveryKey, to: &RecoveryKey) -> Re
 pub(crate) struct InstalledKey {
     pub(crate) key: RecoveryRecord,
     links: RecoveryLinksRecord,
+    /// The backup is from below the feature level that records the uses of `token recover`.
+    has_unknown_uses: bool,
 }
 
+const LEVEL: FeatureLevel = CommandKind::ReplaceRecoveryKey.level();
+
 impl InstalledKey {
-    pub(crate) fn read(state: &State) -> Result<Self> {
+    /// `backup` is the state that supplies the operator tokens.
+    pub(crate) fn read(state: &State, backup: &State) -> Result<Self> {
         let key = state.recovery()?.context(
             "the backup's cluster has no recovery key, so its edges would not trust a restored control node",
         )?;
-        Ok(Self { key, links: state.recovery_links()? })
+        Ok(Self { key, links: state.recovery_links()?, has_unknown_uses: backup.feature_level()? < LEVEL })
     }
 
     /// Continues from the key of `state` to the newest word of `recovery`.
-    pub(crate) fn continue_to(state: &State, recovery: &RecoveryKey) -> Result<Self> {
-        let mut installed = Self::read(state)?;
+    pub(crate) fn continue_to(state: &State, backup: &State, recovery: &RecoveryKey) -> Result<Self> {
+        let mut installed = Self::read(state, backup)?;
         let keys: Vec<_> = recovery.with_former().collect();
         let present = keys.iter().position(|key| key.public().signing == installed.key.signing_key).context(
             "this is not the recovery key of the backup's cluster, or it has been replaced: use the newest key",
@@ -57,7 +62,12 @@ impl InstalledKey {
     }
 
     fn replaces_key_of(&self, state: &State) -> Result<bool> {
-        Ok(Self::read(state)?.key.signing_key != self.key.signing_key)
+        Ok(state.recovery()?.is_none_or(|present| present.signing_key != self.key.signing_key))
+    }
+
+    /// A cluster that has made a newer key was at the feature level that this needs.
+    pub(crate) fn find_level(&self, state: &State) -> Result<FeatureLevel> {
+        Ok(if self.replaces_key_of(state)? { LEVEL } else { FEATURE_LEVEL_MIN })
     }
 
     /// `node` and `token` are those of the restore.
@@ -70,7 +80,9 @@ impl InstalledKey {
     ) -> Result<Vec<Write>> {
         let write = |key: TypedKey, value| Write { key: key.encode(), value };
         let mut writes = Vec::new();
-        let mut used = state.recovery_use()?;
+        // If the state stays below the level, raising it writes that record.
+        let is_recorded = state.feature_level()?.max(self.find_level(state)?) >= LEVEL;
+        let mut used = state.recovery_use()?.or_else(|| (self.has_unknown_uses && is_recorded).then(Default::default));
         let mut job = state.recovery_job()?;
         let authority = state.trust()?.map_or(1, |trust| trust.issuing);
 

@@ -627,13 +627,14 @@ impl Plan {
             let name = KekName { cluster, domain: &epoch.domain, epoch: epoch.n };
             Ok(seal::open_envelope(&name, id, keys.envelope, &envelope)?)
         };
-        let recovery = InstalledKey::read(held)?;
+        let recovery = InstalledKey::read(held, &hold.restored)?;
         let recovery_key = recovery.key.signing_key;
         let inputs = Inputs {
             node: node.clone(),
             signing_key,
             root: keys.root,
             recovery,
+            is_held: false,
             token: (hold.token(), token),
             highest: self.highest,
             keeps_edges: true,

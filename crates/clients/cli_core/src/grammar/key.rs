@@ -81,7 +81,7 @@ pub struct RotateRecovery {
     /// The file with the present recovery key, or with --resume the new one, or - for stdin. Without it, you are prompted
     #[arg(long, value_name = "FILE")]
     pub recovery_key_file: Option<PathBuf>,
-    /// Write the new key to this file, or - for a pipe. Without it, a terminal shows the key once
+    /// Write the new key to this file. Without it, a terminal shows the key once
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
     /// The configuration of a control node on this machine, which confirms that you own the cluster. Needed after

@@ -7,7 +7,7 @@ use keeper::{KeeperError, KeyName, KeyStore};
 use runtime::config::{self, ControlConfig};
 use seal::{NodeKeyPair, RecoveryKey};
 use state::{EnvelopeHolder, limits::PAGE_MAX, record::KekState};
-use tests::process::until;
+use tests::process::{Server, until};
 
 use super::Fixture;
 
@@ -55,6 +55,22 @@ impl Fixture {
         let mut contexts = cli_core::Contexts::load(&path).unwrap();
         token.trim().clone_into(&mut contexts.contexts.get_mut("default").unwrap().token);
         contexts.save(&path).unwrap();
+    }
+
+    /// Starts a cluster at feature level 11, in which a thief has a token. Returns that, and leaves a backup in `~/before`.
+    async fn upgrade_with_a_thief(&mut self) -> String {
+        let pinned = [("CINNABAR_LEVEL_MAX", "11")];
+        self.cli.set_environment(&pinned);
+        self.set_up(0, "one", "init --advertise 127.0.0.1").await;
+        self.cli.set_environment(&[]);
+        self.start("one");
+        self.run(0, "app create shop --from ~/.env --user $USER").await;
+
+        let token = self.recover_token("recovery.key").await;
+        self.run(0, "backup save ~/before").await;
+        self.until_runs(0, "cluster level raise --yes", "12").await;
+        self.run(0, "secret set shop/DB --wait").await;
+        token
     }
 
     async fn recover_token(&self, key: &str) -> String {
@@ -115,8 +131,7 @@ async fn old_key_with_an_image_and_a_backup_opens_nothing_new() {
 
     assert!(fixture.run(4, "token recover --recovery-key-file ~/old.key").await.contains("replaced"));
     fixture.run(4, "key rotate recovery --recovery-key-file ~/old.key --out ~/thief.key --yes").await;
-    let rejected = fixture.run(1, "backup verify ~/one/backups --recovery-key-file ~/old.key").await;
-    assert!(rejected.contains("has been replaced"), "{rejected}");
+    fixture.until_runs(1, "backup verify ~/one/backups --recovery-key-file ~/old.key", "has been replaced").await;
 
     // A restore by the old key stops no node, and moves no edge.
     fixture.stop("one");
@@ -163,8 +178,8 @@ async fn old_key_with_an_image_and_a_backup_opens_nothing_new() {
 
     // Nor does the thief's backup pass for the newest one.
     fixture.run(0, "--context thief backup save ~/one/backups/planted.cbsnap").await;
-    let rejected = fixture.run(1, "backup verify ~/one/backups --recovery-key-file ~/recovery.key").await;
-    assert!(rejected.contains("only a former recovery key"), "{rejected}");
+    let verify = "backup verify ~/one/backups --recovery-key-file ~/recovery.key";
+    fixture.until_runs(1, verify, "only a former recovery key").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -231,7 +246,7 @@ async fn replacement_outlasts_crashes_and_waits_for_the_keys_of_a_voter_that_is_
     for step in ["replacing the keys", "rotating the KEKs", "re-encrypting the values"] {
         let environment = [(environment[0].0, environment[0].1.as_str())];
         let log = fixture.at(&format!("{step}.log"));
-        let command = tests::process::Server::start("rotate", &words, &environment, &log, None);
+        let command = Server::start("rotate", &words, &environment, &log, None);
         until(step, async || {
             let log = command.log();
             if log.contains(step) || log.contains("saving") || log.contains("waiting") { Ok(()) } else { Err(log) }
@@ -323,9 +338,9 @@ async fn key_that_never_reached_the_cluster_is_installed_or_replaced_as_asked() 
     store_successor("stored.key", "leaked.key");
     fixture.run(0, "key rotate recovery --recovery-key-file ~/leaked.key --out ~/fresh.key --yes").await;
     fixture.run(4, "token recover --recovery-key-file ~/leaked.key").await;
-    fixture.run(0, "backup verify ~/one/backups --recovery-key-file ~/fresh.key").await;
+    fixture.until_runs(0, "backup verify ~/one/backups --recovery-key-file ~/fresh.key", "").await;
 
-    // A repeat through `>` would erase the only key.
+    // A repeated pipeline would erase the only key.
     let key = fixture.at("fresh.key").display().to_string();
     let words = ["key", "rotate", "recovery", "--recovery-key-file", &key, "--out", "-", "--yes"];
     let mut command =
@@ -334,4 +349,30 @@ async fn key_that_never_reached_the_cluster_is_installed_or_replaced_as_asked() 
         command.stdout(fs::File::create(fixture.at("redirected")).unwrap()).output().unwrap().status.code(),
         Some(2)
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn token_from_before_the_upgrade_cannot_replace_the_key_after_a_restore() {
+    let mut fixture = Fixture::new();
+    let thiefs = fixture.upgrade_with_a_thief().await;
+    fixture.restore_on_hold("~/before").await;
+    assert!(fixture.take_over("--keep one-edge --confirm-access").await.contains("continued"));
+
+    fixture.put_key_aside();
+    fixture.use_token(&thiefs);
+    assert!(fixture.run(4, ROTATE).await.contains("--config"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_key_restores_a_backup_from_before_the_upgrade() {
+    let mut fixture = Fixture::new();
+    fixture.upgrade_with_a_thief().await;
+    fixture.put_key_aside();
+    fixture.run(0, &format!("{ROTATE} --config ~/one/control.toml --confirm-access")).await;
+
+    fixture.restore_on_hold("~/before").await;
+    fixture.take_over("--keep one-edge --confirm-access --history backup").await;
+    fixture.until_reads("one", "one").await;
+    fixture.until_runs(7, RESUME, "--confirm-access").await;
+    fixture.until_runs(0, &format!("{RESUME} --confirm-access"), "opens nothing").await;
 }

@@ -105,11 +105,7 @@ pub(crate) async fn run(global: &Global, arguments: &InitArgs) -> Result<(), Fai
         return init.print_plan(&files);
     }
 
-    // If the recovery key goes to stdout, the report goes to stderr.
     let mut out = machine.out;
-    if init.recovery_file == Some(Path::new("-")) {
-        out = out.divert_to_stderr();
-    }
     if stage == InitStage::Bootstrapping {
         out.warn("an earlier run was interrupted. Discard any recovery key that it has shown");
     } else if stage.has_cluster() && init.recovery_file.is_some_and(|file| !file.is_file()) {
@@ -121,6 +117,7 @@ pub(crate) async fn run(global: &Global, arguments: &InitArgs) -> Result<(), Fai
             init.prepare_key_store().await?;
 
             let recovery = init.choose_delivery()?;
+            // If the recovery key goes to stdout, the report goes to stderr.
             out = recovery.choose_output(out);
 
             init.create_cluster(&files, &recovery).await?;
@@ -209,6 +206,12 @@ impl<'a> Init<'a> {
     /// Fails if the machine is configured but its nodes' identities are missing. Running `init` again after a data loss
     /// must not create a second cluster.
     fn check_existing(&self) -> Result<(), Failure> {
+        if self.recovery_file == Some(Path::new("-")) {
+            return Err(Failure::usage(
+                "this machine's cluster exists, and only the first run has printed its recovery key. Check that you still \
+                 have that, and run the command without --recovery-key-file",
+            ));
+        }
         let is_unfinished = self.stage == InitStage::Provisioning;
         if Layout::control(&self.control).is_enrolled() && (is_unfinished || Layout::edge(&self.edge).is_enrolled()) {
             return Ok(());
