@@ -151,6 +151,12 @@ pub fn plan(situation: &Situation<'_>, choices: &Choices) -> Result<Plan> {
     planner.decide_access(&replicas)?;
     planner.stop_rollouts()?;
     planner.check_scripts()?;
+    let level = InstalledKey::read(situation.held, restored).and_then(|key| key.find_level(&planner.state))?;
+    if level > planner.state.feature_level()?.max(state::FEATURE_LEVEL_MIN) {
+        planner.report.notes.push(format!(
+            "this recovery key raises the feature level to {level}: upgrade any edge that runs an older release"
+        ));
+    }
     planner.report.notes.extend(terms.notes.iter().cloned());
     planner.finish(&replicas)
 }

@@ -371,7 +371,8 @@ async fn new_key_restores_a_backup_from_before_the_upgrade() {
     fixture.run(0, &format!("{ROTATE} --config ~/one/control.toml --confirm-access")).await;
 
     fixture.restore_on_hold("~/before").await;
-    fixture.take_over("--keep one-edge --confirm-access --history backup").await;
+    let plan = fixture.take_over("--keep one-edge --confirm-access --history backup").await;
+    assert!(plan.contains("raises the feature level"), "{plan}");
     fixture.until_reads("one", "one").await;
     fixture.until_runs(7, RESUME, "--confirm-access").await;
     fixture.until_runs(0, &format!("{RESUME} --confirm-access"), "opens nothing").await;
