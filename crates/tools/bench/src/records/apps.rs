@@ -39,6 +39,10 @@ impl Apps {
         Ok(Self { shared, own: (0..apps).map(|number| records.in_app(number)).collect() })
     }
 
+    pub fn count(&self) -> u32 {
+        self.own.len() as u32
+    }
+
     /// Returns the store of the app that belongs to a writer.
     pub fn store_of(&self, writer: u32) -> &Records {
         &self.own[writer as usize]

@@ -267,7 +267,15 @@ impl Client {
 
     /// Watches one key. Returns when etcd has confirmed the watch.
     pub(crate) async fn watch(&self, number: u32, key: String) -> Streaming<WatchResponse> {
-        let create = WatchCreateRequest { key: key.into(), ..Default::default() };
+        self.open_watch(number, WatchCreateRequest { key: key.into(), ..Default::default() }).await
+    }
+
+    /// Like [`Client::watch`], for all keys.
+    pub(crate) async fn watch_all(&self) -> Streaming<WatchResponse> {
+        self.open_watch(0, WatchCreateRequest { key: vec![0], range_end: vec![0], ..Default::default() }).await
+    }
+
+    async fn open_watch(&self, number: u32, create: WatchCreateRequest) -> Streaming<WatchResponse> {
         let first = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // Closing the request stream would cancel the watch, so keep it open.
         let requests = futures::StreamExt::chain(futures::stream::iter([first]), futures::stream::pending());

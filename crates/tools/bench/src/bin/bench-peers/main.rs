@@ -97,7 +97,7 @@ struct Arguments {
         value_parser = clap::value_parser!(u32).range(1..=1_000_000)
     )]
     stored: Vec<u32>,
-    /// Measures the footprint of Cinnabar alone. Filling etcd with a million keys takes ten minutes.
+    /// Leaves etcd out of the writes and the footprint. Filling etcd with a million keys takes ten minutes.
     #[arg(long)]
     alone: bool,
     /// Confirms that this process runs under `unshare --net`. Without it, the section `failover` is left out.

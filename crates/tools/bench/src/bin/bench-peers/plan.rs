@@ -23,7 +23,7 @@ pub(crate) struct Plan {
     pub(crate) programs: PathBuf,
     /// The directory with another version of etcd.
     pub(crate) other_etcd: Option<PathBuf>,
-    /// Whether to measure memory and disk use for Cinnabar only.
+    /// Whether to measure writes, memory and disk use for Cinnabar only.
     pub(crate) alone: bool,
     /// Whether this process has its own network namespace, in which it may add and break links.
     pub(crate) has_own_network: bool,

@@ -102,7 +102,7 @@ impl CpuMeter {
 
 async fn measure_etcd_watchers(plan: &Plan, watchers: u32) -> Row {
     let dir = plan.dir();
-    let etcd = Etcd::start(&plan.programs, dir.path(), false).await;
+    let etcd = Etcd::start(&plan.programs, dir.path(), true).await;
     let writer = etcd.client(1);
     let client = etcd.client(watchers);
 
@@ -145,7 +145,7 @@ async fn measure_etcd_watchers(plan: &Plan, watchers: u32) -> Row {
     let cost = meter.finish(plan.puts);
     watching.abort_all();
     let times = times.lock().unwrap_or_else(PoisonError::into_inner);
-    row(watchers, "etcd".to_owned(), "event received; nothing kept, no TLS", &times, cost)
+    row(watchers, "etcd".to_owned(), "event received; TLS, nothing kept", &times, cost)
 }
 
 async fn measure_edges(plan: &Plan, count: u32, data: &Path, storage: &str) -> [Row; 2] {
