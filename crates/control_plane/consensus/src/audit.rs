@@ -43,11 +43,10 @@ pub use proof::{CutSignature, CutSigner, CutVerifyError, ExportFormat, audit_hea
 /// Replay at startup emits entries that are already stored. A sink must store each sequence number only once.
 pub trait AuditSink: Send + Sync + 'static {
     /// Buffers the entries of a batch, which may be empty. `now` is the log time after the batch. Does no I/O.
-    /// Returns true if the buffer is large or old enough that [`AuditSink::sync`] is due before the next batch.
     ///
     /// # Errors
     /// The failure of an earlier sync. The voter then stops.
-    fn emit(&self, entries: Vec<EncodedAuditEntry>, now: UnixMillis) -> io::Result<bool>;
+    fn emit(&self, entries: Vec<EncodedAuditEntry>, now: UnixMillis) -> io::Result<AuditBacklog>;
 
     /// Makes all emitted entries durable and enforces the retention limits. Called before a snapshot file is written.
     /// Blocks.
@@ -61,6 +60,16 @@ pub trait AuditSink: Send + Sync + 'static {
 
     /// Syncs and closes the sink. This is the last call. Blocks.
     fn close(&self) -> io::Result<()>;
+}
+
+/// How urgently the buffered entries need [`AuditSink::sync`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuditBacklog {
+    Small,
+    /// The buffer is large or old enough for a sync, unless one is running.
+    SyncDue,
+    /// The next batch must wait for the sync that is running.
+    Full,
 }
 
 /// The directory of the audit log, and how much of the log is kept.
@@ -129,8 +138,11 @@ struct Pending {
 
 /// How long an entry may stay unsynced, in log time.
 const SYNC_DELAY: Duration = Duration::from_secs(1);
-/// The limit on the bytes of pending entries, not counting the latest batch.
-const PENDING_WEIGHT_MAX: usize = 4 << 20;
+/// A sync is due once the pending entries have this many bytes.
+const SYNC_WEIGHT: usize = 4 << 20;
+/// The limit on the bytes of pending entries, not counting the latest batch. It holds about 200,000 writes, so a leader
+/// whose disk hangs has resigned long before.
+const PENDING_WEIGHT_MAX: usize = 64 << 20;
 
 impl AuditLog {
     /// Opens the audit log in its directory, or creates it. Blocks while it reads the newest files from disk.
@@ -293,7 +305,7 @@ impl AuditSink for AuditLog {
         Ok(entries.first().map(|(_, entry)| AuditEntry::hash_of(entry)))
     }
 
-    fn emit(&self, entries: Vec<EncodedAuditEntry>, now: UnixMillis) -> io::Result<bool> {
+    fn emit(&self, entries: Vec<EncodedAuditEntry>, now: UnixMillis) -> io::Result<AuditBacklog> {
         self.check_not_failed()?;
 
         let mut pending = self.pending.lock();
@@ -322,7 +334,13 @@ impl AuditSink for AuditLog {
             // sync.
             pending.due = now.plus(SYNC_DELAY);
         }
-        Ok(due || pending.weight >= PENDING_WEIGHT_MAX)
+        Ok(if pending.weight >= PENDING_WEIGHT_MAX {
+            AuditBacklog::Full
+        } else if due || pending.weight >= SYNC_WEIGHT {
+            AuditBacklog::SyncDue
+        } else {
+            AuditBacklog::Small
+        })
     }
 
     fn sync(&self) -> io::Result<()> {

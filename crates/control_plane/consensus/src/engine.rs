@@ -114,6 +114,9 @@ pub trait Engine: Send + Sync + 'static {
 
     fn status(&self) -> Status;
 
+    /// Returns [`Status::leader`] alone, which is much quicker.
+    fn known_leader(&self) -> Option<NodeId>;
+
     /// Reports whether this voter is making progress. Never waits for the disk.
     fn health(&self) -> Health;
 
@@ -299,12 +302,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
         Status {
             node: self.node,
             term: metrics.current_term,
-            // A deposed leader whose disk hangs cannot store the new term, so openraft may still report it as the
-            // leader.
-            leader: metrics
-                .current_leader
-                .map(NodeId::new)
-                .filter(|leader| *leader != self.node || !self.core.vitals.is_sidelined()),
+            leader: self.known_leader(),
             voters: members.voters,
             learners: members.learners,
             progress: self.progress(),
@@ -319,6 +317,11 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
             peer_faults: self.list_peer_faults(),
             in_flight: self.limits.proposals_max.saturating_sub(self.slots.available_permits()),
         }
+    }
+
+    fn known_leader(&self) -> Option<NodeId> {
+        // A deposed leader whose disk hangs cannot store the new term, so openraft may still report it as the leader.
+        self.leader().filter(|leader| *leader != self.node || !self.core.vitals.is_sidelined())
     }
 
     fn health(&self) -> Health {

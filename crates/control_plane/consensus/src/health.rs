@@ -13,12 +13,14 @@
 //!
 //! **Invariants**
 //! 1. None of this waits for the disk or for openraft's core, which may be blocked on the disk.
-//! 2. A leader resigns by sending no Raft message for a while. To Raft that is a partition, so it is always safe. If
-//!    the others elect nobody, the node continues to lead.
+//! 2. A leader resigns by asking a successor to campaign, and then sends no Raft message for a while. To Raft that is a
+//!    leadership transfer and a partition, so it is always safe. If the request is lost, the others wait for the lease
+//!    to expire. If they elect nobody, the node continues to lead.
 
 mod forwarding;
 mod monitor;
 mod quorum;
+mod resignation;
 
 use std::{
     collections::BTreeMap,
@@ -32,6 +34,7 @@ use std::{
 use parking_lot::Mutex;
 use seams::Clock;
 use storage::IoTimer;
+use tokio::sync::Notify;
 use types::{Backoff, NodeId, roughly};
 
 use crate::options::Timing;
@@ -63,7 +66,12 @@ pub(crate) struct Vitals {
     clock: Arc<dyn Clock>,
     pub(crate) disk: IoTimer,
     pub(crate) apply: IoTimer,
+    /// Set while this node accepts no new commands.
     is_resigning: AtomicBool,
+    /// Set while this node sends no Raft messages either.
+    is_silent: AtomicBool,
+    /// Wakes the commands in flight when this node falls silent, because it may never learn their outcome.
+    pub(crate) fell_silent: Notify,
     is_sidelined: AtomicBool,
     activity: Mutex<Activity>,
 }
@@ -96,6 +104,8 @@ impl Vitals {
             disk: IoTimer::new(clock.clone()),
             apply: IoTimer::new(clock.clone()),
             is_resigning: AtomicBool::new(false),
+            is_silent: AtomicBool::new(false),
+            fell_silent: Notify::new(),
             is_sidelined: AtomicBool::new(false),
             activity: Activity { applied_at: clock.monotonic(), ..Activity::default() }.into(),
             clock,
@@ -137,6 +147,10 @@ impl Vitals {
 
     pub(crate) fn is_resigning(&self) -> bool {
         self.is_resigning.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_silent(&self) -> bool {
+        self.is_silent.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_sidelined(&self) -> bool {

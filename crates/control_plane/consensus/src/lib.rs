@@ -75,7 +75,7 @@ mod write;
 mod tests;
 
 pub use audit::{
-    AuditCut, AuditLog, AuditOptions, AuditSink, CutSignature, CutSigner, CutVerifyError, ExportFormat,
+    AuditBacklog, AuditCut, AuditLog, AuditOptions, AuditSink, CutSignature, CutSigner, CutVerifyError, ExportFormat,
     audit_head_signing_bytes,
 };
 pub use clock::{ClockStatus, Clocks};

@@ -29,7 +29,7 @@ use std::{
     },
 };
 
-use futures::{Stream, TryStreamExt, channel::oneshot};
+use futures::{FutureExt, Stream, TryStreamExt, channel::oneshot};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, storage::RaftStateMachine};
 use parking_lot::Mutex;
 use seams::{
@@ -42,7 +42,7 @@ use types::{FeatureLevel, LogIndex, UnixMillis, debug_invariant};
 
 use crate::{
     Runtime,
-    audit::AuditSink,
+    audit::{AuditBacklog, AuditSink},
     error::StopReason,
     health::Vitals,
     integrity::{Integrity, hashes},
@@ -273,15 +273,19 @@ impl<R: Runtime> Machine<R> {
         Ok(())
     }
 
-    /// Passes audit entries to the sink, and starts a background sync if one is due. Only one sync runs at a time, so
-    /// this may wait for the previous one.
+    /// Passes audit entries to the sink, and starts a background sync if one is due. Only one sync runs at a time. This
+    /// waits for it only if the sink's buffer is full, so a disk that hangs does not stop writes.
     async fn emit_audit(&mut self, entries: Vec<EncodedAuditEntry>) -> io::Result<()> {
-        if !self.core.audit.emit(entries, self.state.last_time())? {
+        let backlog = self.core.audit.emit(entries, self.state.last_time())?;
+        if backlog == AuditBacklog::Small {
             return Ok(());
         }
 
-        if let Some(audit_sync) = self.audit_sync.take() {
-            audit_sync.await.unwrap_or(Ok(()))?;
+        if let Some(running) = &mut self.audit_sync {
+            let synced = if backlog == AuditBacklog::Full { Some(running.await) } else { running.now_or_never() };
+            let Some(synced) = synced else { return Ok(()) };
+            self.audit_sync = None;
+            synced.unwrap_or(Ok(()))?;
         }
 
         let (done, audit_sync) = oneshot::channel();

@@ -23,6 +23,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 use bytes::Bytes;
 #[cfg(test)]
 pub(crate) use calls::encode_append;
+pub(crate) use calls::encode_transfer;
 pub use forms::{Form, forms};
 pub use forwards::Change;
 pub(crate) use forwards::{
@@ -129,7 +130,7 @@ fn rpc_error<R: Runtime>(error: PeerError) -> RPCError<Types<R>> {
 
 impl<R: Runtime> Peer<R> {
     fn check_may_send(&self, rpc: PeerRpc) -> Result<(), PeerError> {
-        if self.core.vitals.is_resigning() {
+        if self.core.vitals.is_silent() {
             return Err(PeerError::Unreachable { to: self.to, reason: "this node is giving up leadership".to_owned() });
         }
         self.core.integrity.check(rpc)?;

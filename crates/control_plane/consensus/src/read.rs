@@ -78,7 +78,12 @@ impl<R: Runtime> Voter<R> {
         };
 
         let request = encode_forward(&Timed::new(within, ()));
-        self.await_while_leader(leader.0, self.call_leader(&leader, PeerRpc::ReadIndex, request, within)).await
+        self.await_while_leader(
+            leader.0,
+            Duration::ZERO,
+            self.call_leader(&leader, PeerRpc::ReadIndex, request, within),
+        )
+        .await
     }
 
     /// Confirms this node's leadership with a quorum, and returns the index that a reader must wait for.

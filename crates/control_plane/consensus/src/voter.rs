@@ -232,15 +232,19 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Awaits the response to an idempotent request, but only while this node considers `leader` the leader.
+    /// Awaits the response to a request while this node considers `leader` the leader, and for `grace` after that.
     pub(crate) async fn await_while_leader<T>(
         &self,
         leader: NodeId,
+        grace: Duration,
         response: impl Future<Output = LeaderResponse<T>>,
     ) -> LeaderResponse<T> {
         let deposed = async {
             let mut server = self.raft.server_metrics();
             while server.borrow_watched().current_leader == Some(leader.get()) && server.changed().await.is_ok() {}
+            if !grace.is_zero() {
+                R::sleep(grace).await;
+            }
             LeaderResponse::Unknown(
                 PeerError::Failed { to: leader, reason: "it is no longer the leader".to_owned() }.to_string(),
             )

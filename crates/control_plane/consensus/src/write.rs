@@ -14,7 +14,7 @@
 mod deadline;
 mod in_flight;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, channel::oneshot};
@@ -159,7 +159,9 @@ impl<R: Runtime> Voter<R> {
         }
 
         let call = self.send_proposal(leader, ProposeCall { within, command: bytes.clone() });
-        let response = if is_idempotent { self.await_while_leader(leader.0, call).await } else { call.await };
+        // A command that cannot be retried gives a deposed leader some time to report its outcome.
+        let grace = if is_idempotent { Duration::ZERO } else { ATTEMPT_TIMEOUT };
+        let response = self.await_while_leader(leader.0, grace, call).await;
 
         match response {
             LeaderResponse::Done((index, _)) => {
@@ -261,7 +263,7 @@ impl<R: Runtime> Voter<R> {
             return LeaderResponse::NotDone(format!("node {} {fault}", self.node));
         }
         if self.core.vitals.is_resigning() {
-            return LeaderResponse::NotDone(format!("node {} is giving up leadership", self.node));
+            return self.decline_while_resigning();
         }
 
         // Queue the command, unless it is a retry of a large one that is still in flight.
@@ -276,6 +278,10 @@ impl<R: Runtime> Voter<R> {
         outcome.await.unwrap_or_else(|_| LeaderResponse::Unknown("this node is shutting down".to_owned()))
     }
 
+    fn decline_while_resigning(&self) -> LeaderResponse<AppliedEntry> {
+        LeaderResponse::NotDone(format!("node {} is giving up leadership", self.node))
+    }
+
     /// The task that appends queued proposals to the log, one group at a time. It exits when the queue has no group
     /// ready.
     async fn run_append_worker(self: Arc<Self>) {
@@ -286,18 +292,34 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    async fn append_group(&self, group: Vec<QueuedProposal<R>>) {
-        // Fail the proposals that expired in the queue.
+    async fn append_group(&self, queued: Vec<QueuedProposal<R>>) {
+        let fell_silent = self.core.vitals.fell_silent.notified();
+
+        // Fail the proposals that can no longer be submitted.
         let now = R::Instant::now();
-        let (group, expired): (Vec<_>, Vec<_>) = group.into_iter().partition(|proposal| now < proposal.until);
-        for proposal in expired {
-            drop(proposal.response.send(LeaderResponse::NotDone(OVERLOADED.to_owned())));
+        let mut group = VecDeque::with_capacity(queued.len());
+        for proposal in queued {
+            if proposal.until <= now {
+                drop(proposal.response.send(LeaderResponse::NotDone(OVERLOADED.to_owned())));
+            } else if self.core.vitals.is_resigning() {
+                drop(proposal.response.send(self.decline_while_resigning()));
+            } else {
+                group.push_back(proposal);
+            }
         }
         if group.is_empty() {
             return;
         }
 
-        // Submit the rest to Raft together.
+        R::select2(self.submit_group(&mut group), fell_silent).await;
+        for proposal in group {
+            let reason = format!("node {} gave up leadership before it was committed", self.node);
+            drop(proposal.response.send(LeaderResponse::Unknown(reason)));
+        }
+    }
+
+    /// Submits proposals to Raft together. Each leaves `group` when it gets its response.
+    async fn submit_group(&self, group: &mut VecDeque<QueuedProposal<R>>) {
         let commands: Vec<_> = group.iter().map(|proposal| Proposal(proposal.command.clone())).collect();
         let mut written = match self.raft.client_write_many(commands, WriteOption::default()).await {
             // The stream ends at a failure, but the loop below polls it once per proposal. Without `fuse`, that would
@@ -305,7 +327,7 @@ impl<R: Runtime> Voter<R> {
             Ok(written) => written.fuse(),
             Err(fatal) => {
                 self.record_fatal(&fatal);
-                for proposal in group {
+                for proposal in group.drain(..) {
                     drop(proposal.response.send(LeaderResponse::Unknown(format!("the voter stopped: {fatal}"))));
                 }
                 return;
@@ -313,7 +335,7 @@ impl<R: Runtime> Voter<R> {
         };
 
         // Respond to each caller as its entry is applied.
-        for QueuedProposal { permit, response, .. } in group {
+        while !group.is_empty() {
             let outcome = match written.next().await {
                 Some(Ok(Ok(written))) => match written.response.0 {
                     Some(result) => LeaderResponse::Done((written.log_id.index, result)),
@@ -330,9 +352,11 @@ impl<R: Runtime> Voter<R> {
                 None => LeaderResponse::Unknown("this node is shutting down".to_owned()),
             };
 
-            drop(permit);
-            // The caller may have been cancelled.
-            drop(response.send(outcome));
+            if let Some(QueuedProposal { permit, response, .. }) = group.pop_front() {
+                drop(permit);
+                // The caller may have been cancelled.
+                drop(response.send(outcome));
+            }
         }
     }
 }

@@ -176,7 +176,7 @@ impl Core {
     }
 
     pub(crate) fn is_leader(&self) -> bool {
-        self.consensus.status().leader == Some(self.node)
+        self.consensus.known_leader() == Some(self.node)
     }
 
     pub(crate) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {

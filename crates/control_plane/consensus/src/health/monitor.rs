@@ -5,22 +5,19 @@ use std::{
     time::Duration,
 };
 
-use openraft::{Instant as _, async_runtime::watch::WatchReceiver as _};
+use openraft::async_runtime::watch::WatchReceiver as _;
 use seams::mutation::{self, Mutation};
 use types::{NodeId, roughly};
 
 use crate::{Runtime, voter::Voter};
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A leader considers resigning once its disk latency reaches this value. A smaller delay does little harm, because
 /// faster followers can commit entries without waiting for the leader's disk.
 const SLOW_DISK: Duration = Duration::from_millis(250);
-/// The latency from which a disk counts as stalled. Such a disk delays clients, because `apply` waits for the audit
-/// log's previous sync about once a second.
+/// The latency from which a disk counts as stalled. A node with such a disk cannot store a new leader's term in time,
+/// and falls behind.
 const STALLED_DISK: Duration = Duration::from_secs(1);
-/// The number of lease periods for which a resigning leader sends nothing. Its lease must expire before the others can
-/// elect a leader, and a split vote takes another period.
-const SILENT_LEASES: u32 = 4;
 
 /// Changes whenever the leader makes progress.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,8 +64,8 @@ impl<R: Runtime> Voter<R> {
                 && symptoms.unreachable_in_term.is_none();
             if is_healthy || mutation::is_on(Mutation::StallIgnored) {
                 self.set_sidelined(false);
-            } else if let Some(reason) = self.compare_with_peers(&symptoms).await {
-                self.resign(reason).await;
+            } else if let Some((reason, successors)) = self.compare_with_peers(&symptoms).await {
+                self.resign(reason, &successors).await;
                 symptoms.progress = None;
             }
         }
@@ -94,8 +91,8 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Makes this node reject client requests if its disk is stalled and its peers are healthy. Returns the reason to
-    /// resign leadership, if there is one.
-    async fn compare_with_peers(&self, symptoms: &Symptoms) -> Option<String> {
+    /// resign leadership, if there is one, and the voters that can take over.
+    async fn compare_with_peers(&self, symptoms: &Symptoms) -> Option<(String, Vec<u64>)> {
         let vitals = &self.core.vitals;
         let peers = self.survey_voters().await;
 
@@ -105,7 +102,7 @@ impl<R: Runtime> Voter<R> {
         let is_stalled =
             symptoms.stalled_for >= self.timing.stall() && self.read_progress_if_pending() == symptoms.progress;
 
-        let has_slowest_disk = has_slow_disk && self.has_healthy_quorum(&peers, disk_latency);
+        let has_slowest_disk = has_slow_disk && !self.list_successors(&peers, disk_latency).is_empty();
         self.set_sidelined(has_slowest_disk && disk_latency >= STALLED_DISK);
 
         // Check the peers' terms too, because a deposed leader that cannot store the new term still considers itself
@@ -115,15 +112,21 @@ impl<R: Runtime> Voter<R> {
             return None;
         }
 
+        let resign_for = |reason: String, own_latency| {
+            let successors = self.list_successors(&peers, own_latency);
+            if successors.is_empty() { None } else { Some((reason, successors)) }
+        };
         if has_slowest_disk {
-            Some(format!("a write to its disk took {} ms", disk_latency.as_millis()))
-        } else if is_stalled && self.has_healthy_quorum(&peers, symptoms.stalled_for) {
-            Some(format!("it could neither replicate nor apply an entry for {}", roughly(symptoms.stalled_for)))
-        } else if symptoms.unreachable_in_term == Some(term) && self.has_healthy_quorum(&peers, self.timing.stall()) {
-            Some("large packets from a follower did not reach it".to_owned())
-        } else {
-            None
+            return resign_for(format!("a write to its disk took {} ms", disk_latency.as_millis()), disk_latency);
         }
+        if is_stalled {
+            let reason = format!("it could neither replicate nor apply an entry for {}", roughly(symptoms.stalled_for));
+            return resign_for(reason, symptoms.stalled_for);
+        }
+        if symptoms.unreachable_in_term == Some(term) {
+            return resign_for("large packets from a follower did not reach it".to_owned(), self.timing.stall());
+        }
+        None
     }
 
     fn set_sidelined(&self, is_sidelined: bool) {
@@ -134,18 +137,5 @@ impl<R: Runtime> Voter<R> {
             (true, false) => tracing::info!("this node accepts requests again"),
             _ => {}
         }
-    }
-
-    async fn resign(&self, reason: String) {
-        let vitals = &self.core.vitals;
-        tracing::warn!(reason, "giving up leadership, because the other voters form a healthy quorum");
-        vitals.record_resignation(reason);
-
-        vitals.is_resigning.store(true, Ordering::Relaxed);
-        let deadline = R::Instant::now() + self.timing.election_max * SILENT_LEASES;
-        while R::Instant::now() < deadline && self.remote_leader().is_none() {
-            R::sleep(CHECK_INTERVAL).await;
-        }
-        vitals.is_resigning.store(false, Ordering::Relaxed);
     }
 }

@@ -82,15 +82,16 @@ impl<R: Runtime> Voter<R> {
         Some((voter.get(), decode_forward("health response", response.await.ok()?).ok()?))
     }
 
-    /// Whether some peer reaches a quorum of voters that are all much faster than `own_latency`.
-    pub(super) fn has_healthy_quorum(&self, peers: &BTreeMap<u64, PeerHealth>, own_latency: Duration) -> bool {
+    /// Lists the peers that reach a quorum of voters that are all much faster than `own_latency`.
+    pub(super) fn list_successors(&self, peers: &BTreeMap<u64, PeerHealth>, own_latency: Duration) -> Vec<u64> {
         let is_healthy = |node: &u64| {
             peers.get(node).is_some_and(|peer| peer.is_available && peer.peak_latency <= own_latency / SPEEDUP_MIN)
         };
 
-        peers.iter().filter(|(node, _)| is_healthy(node)).any(|(node, peer)| {
-            let supporters = peer.reaches.iter().chain([node]).copied().filter(is_healthy).collect();
-            self.is_quorum(&supporters)
-        })
+        let reaches_quorum = |(node, peer): &(&u64, &PeerHealth)| {
+            let supporters = peer.reaches.iter().chain([*node]).copied().filter(is_healthy).collect();
+            is_healthy(node) && self.is_quorum(&supporters)
+        };
+        peers.iter().filter(reaches_quorum).map(|(node, _)| *node).collect()
     }
 }

@@ -256,7 +256,7 @@ impl SnapshotResponse {
     }
 }
 
-pub(super) fn encode_transfer<R: Runtime>(request: &TransferLeaderRequest<Types<R>>) -> Bytes {
+pub(crate) fn encode_transfer<R: Runtime>(request: &TransferLeaderRequest<Types<R>>) -> Bytes {
     let mut out = format::begin(42);
     format::put_vote(&mut out, request.from_leader());
     out.put_u64_le(*request.to_node_id());

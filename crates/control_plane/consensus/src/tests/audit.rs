@@ -48,7 +48,7 @@ fn open(disk: &SimDisk, age_max: Option<Duration>) -> AuditLog {
 
 fn emit(log: &AuditLog, entries: &[AuditEntry]) -> bool {
     let now = entries.last().map_or(UnixMillis::default(), |last| last.time);
-    log.emit(entries.iter().map(Into::into).collect(), now).unwrap()
+    log.emit(entries.iter().map(Into::into).collect(), now).unwrap() != crate::AuditBacklog::Small
 }
 
 fn sequences(log: &AuditLog) -> Vec<u64> {
@@ -116,7 +116,11 @@ fn audit_log_records_removal_of_expired_entries() {
     assert_eq!(entries[kept[0] as usize - 1].previous, cut.hash, "the chain continues from the cut");
 
     // Entries also expire while the log is idle, and the sequence continues afterwards.
-    assert!(log.emit(Vec::new(), UnixMillis::new(100 * HOUR)).unwrap(), "a cut is due");
+    assert_eq!(
+        log.emit(Vec::new(), UnixMillis::new(100 * HOUR)).unwrap(),
+        crate::AuditBacklog::SyncDue,
+        "a cut is due"
+    );
     log.sync().unwrap();
     log.sync().unwrap();
     assert_eq!((sequences(&log), log.cut().unwrap().sequence), (vec![], 40));

@@ -149,8 +149,12 @@ impl crate::AuditSink for NoAudit {
         Ok(None)
     }
 
-    fn emit(&self, _entries: Vec<state::EncodedAuditEntry>, _now: types::UnixMillis) -> std::io::Result<bool> {
-        Ok(false)
+    fn emit(
+        &self,
+        _entries: Vec<state::EncodedAuditEntry>,
+        _now: types::UnixMillis,
+    ) -> std::io::Result<crate::AuditBacklog> {
+        Ok(crate::AuditBacklog::Small)
     }
 
     fn sync(&self) -> std::io::Result<()> {

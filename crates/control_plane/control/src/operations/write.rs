@@ -332,6 +332,10 @@ impl Core {
                     let keep = if_supported(&state, Modifier::KeepWarnings(v1::Warnings::encode_list(all)))?;
                     command.modifiers.splice(..0, keep);
                 }
+            } else if matches!(principal, Principal::Operator { .. }) && !self.is_leader() {
+                // If the leader fails, only a command with a key can be sent to the next one.
+                let id = RequestId::from_bytes(self.entropy.id());
+                command.request = Some(RequestKey { id, fingerprint: seal::unkeyed_fingerprint(&[id.as_bytes()]) });
             }
             drop(state);
 
