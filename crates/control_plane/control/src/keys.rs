@@ -315,11 +315,11 @@ pub(crate) fn open_value(
     state: &State,
     secret: SecretId,
     record: &state::record::SecretRecord,
-    value_id: ValueId,
+    entry: &state::record::VersionEntry,
 ) -> Result<seal::Plaintext, ApiError> {
     let gone = || ApiError::new(ErrorKind::Precondition, "the source secret's value changed concurrently: try again");
-    let value = state.value(secret, value_id)?.ok_or_else(gone)?;
-    open_sealed(&core.ring, state, record, value_id, &value)
+    let value = state.value(secret, entry)?.ok_or_else(gone)?;
+    open_sealed(&core.ring, state, record, entry.value_id, &value)
 }
 
 pub(crate) fn open_sealed(

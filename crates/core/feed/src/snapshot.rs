@@ -228,8 +228,8 @@ impl SnapshotBuilder {
                 });
             }
 
-            let content = Content::copied(key, value);
-            let bucket = content.bucket();
+            let content = Content::new(key, value);
+            let bucket = state::bucket_of(content.key());
             let records = buckets
                 .get_mut(&bucket)
                 .ok_or_else(|| reject(format!("a record of bucket {bucket}, which is not listed")))?;

@@ -132,7 +132,9 @@ impl State {
         debug_invariant!(time >= self.time || reset_to.is_some(), "log time went backwards");
 
         // Commit. The state changes only from here on, where nothing can fail.
+        let requests = std::mem::take(&mut view.requests);
         let mut writes = view.into_writes();
+        self.requests.apply(requests);
         for (key, content) in writes.drain(writes.partition_point(|(key, _)| key.is_propagated())..) {
             match content {
                 Some(content) => self.control.insert(content),

@@ -219,6 +219,8 @@ features! {
     RecoveryCopies: level 12;
     /// The recovery key can be replaced, and `token recover` records who may still do that.
     ReplaceableRecoveryKey: level 12;
+    /// Each version of a secret is a record of its own, so a write does not store the others again.
+    SeparateVersions: level 12;
 }
 
 impl Feature {

@@ -99,7 +99,7 @@ pub(crate) fn decode_body<T: DeserializeOwned>(
     Err(FormatError::Corrupt { what, bytes, detail })
 }
 
-fn decode_optional(fields: Option<&mut dyn OptionalFields>, bytes: &[u8]) -> Result<(), String> {
+pub(crate) fn decode_optional(fields: Option<&mut dyn OptionalFields>, bytes: &[u8]) -> Result<(), String> {
     let Some(fields) = fields else { return Err(format!("{} trailing bytes", bytes.len())) };
     match fields.take_from(bytes).map_err(|error| error.to_string())? {
         [] => Ok(()),

@@ -29,7 +29,7 @@ use codec::Writer;
 pub use prefix::Prefix;
 use serde::{Deserialize, Serialize};
 pub use spaces::*;
-use types::{LogIndex, NodeId, RootKeyId, SecretId, StoreId, TokenId};
+use types::{LogIndex, NodeId, RootKeyId, SecretId, StoreId, TokenId, ValueId, Version};
 
 /// A background job. Its id is the index of the command that started it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -75,6 +75,15 @@ pub enum RequestOwner {
 pub enum BoundTo {
     Secret(SecretId),
     Store(StoreId),
+}
+
+/// Identifies one of a secret's sealed values. All values of a secret have the same kind of slot, and a key's length
+/// tells which.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum ValueSlot {
+    /// Since feature level 12.
+    Version(Version),
+    Id(ValueId),
 }
 
 /// The event that a reminder is about.

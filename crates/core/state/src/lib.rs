@@ -9,8 +9,8 @@
 //!
 //! **Invariants**
 //! 1. The crate is pure: it has no I/O, clock, randomness, unordered maps or logging. The same log therefore produces
-//!    the same state, hashes and state roots on every node. Threads are used only to load a large state, and do not
-//!    affect the result.
+//!    the same state, hashes and state roots on every node. Threads that load a large state, and caches that its
+//!    versions share, do not affect the result.
 //! 2. Hashes cover the stored bytes, with a label and length prefixes. Nothing is re-encoded for hashing.
 //! 3. Commands are atomic. A rejected command changes only bookkeeping: it updates log time and the audit head, stores
 //!    its result for retries, and removes expired records.
@@ -51,6 +51,7 @@ mod reads;
 pub mod record;
 mod rejection;
 mod reply;
+mod request_cache;
 pub mod review;
 mod state;
 pub mod statement;
@@ -82,11 +83,12 @@ pub use generation::{
     GenerationError, GenerationPlan, GenerationStatement, HoldStatement, NewGeneration, RESTORE_REVISION_GAP,
     ReplacementStatement, SignedGeneration, begin_generation,
 };
-pub use key::{EnvelopeHolder, JobId, Key, KeyError, Keyspace, Prefix, ReminderKind, TypedKey};
+pub use key::{EnvelopeHolder, JobId, Key, KeyError, Keyspace, Prefix, ReminderKind, TypedKey, ValueSlot};
 pub use notes::{CallNotes, CallRow, NOTE_ROWS_MAX, NOTE_TEXT_BYTES_MAX, NotedPrincipal};
 pub use propagated::{
-    BUCKETS, Basis, BucketSizes, ChainError, ChainHead, Entries, Layer, Propagated, ReadError, ReadMode, RecordError,
-    ServedState, Withdrawal, Withdrawals, bucket_hash, find_in_layers, merge_entries, state_root_of_buckets,
+    BUCKETS, Basis, BucketSizes, Buckets, ChainError, ChainHead, Entries, Layer, Propagated, ReadError, ReadMode,
+    RecordError, ServedState, Withdrawal, Withdrawals, bucket_hash, find_in_layers, merge_entries,
+    state_root_of_buckets,
 };
 pub use reads::{Read, count_read_records, guard_reads, has_missed_cache, trace_reads};
 pub use rejection::{Arguments, Declaration, List, Optional, Reason, Rejection, RejectionKind};

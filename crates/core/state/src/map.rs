@@ -15,6 +15,7 @@
 //! Merging pairs of siblings is the only rebalancing. Performance depends on the depth, which stays between 3 and 6.
 
 mod diff;
+mod heads;
 mod keyspaces;
 
 use std::{
@@ -23,7 +24,9 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-pub(crate) use keyspaces::Keyspaces;
+pub(crate) use diff::Difference;
+use heads::Heads;
+pub(crate) use keyspaces::{KeyspaceSet, Keyspaces};
 
 use crate::{Content, Key, reads};
 
@@ -44,8 +47,13 @@ pub(crate) struct Records {
 }
 
 enum Node {
-    Leaf(Vec<Content>),
+    Leaf(Leaf),
     Branch(Branch),
+}
+
+struct Leaf {
+    records: Vec<Content>,
+    heads: Heads,
 }
 
 #[derive(Clone)]
@@ -54,6 +62,8 @@ struct Branch {
     bounds: Arc<Vec<Key>>,
     children: Vec<Arc<Node>>,
     records: usize,
+    /// Of the bounds.
+    heads: Heads,
 }
 
 /// The result of a split: the upper half of the node, and the lowest key in it.
@@ -61,7 +71,7 @@ type Split = Option<(Key, Arc<Node>)>;
 
 impl Default for Records {
     fn default() -> Self {
-        static EMPTY: LazyLock<Arc<Node>> = LazyLock::new(|| Arc::new(Node::Leaf(Vec::new())));
+        static EMPTY: LazyLock<Arc<Node>> = LazyLock::new(|| Arc::new(Node::Leaf(Leaf::new(Vec::new()))));
         Self { root: EMPTY.clone(), len: 0, bytes: 0 }
     }
 }
@@ -83,15 +93,15 @@ impl Records {
         let mut bytes = 0;
         let mut level = fill_nodes(records, |records| {
             bytes += records.iter().map(weigh).sum::<u64>();
-            (records[0].key().clone(), Node::Leaf(records))
+            (records[0].key().clone(), Node::Leaf(Leaf::new(records)))
         });
 
         while level.len() > 1 {
             level = fill_nodes(level.into_iter(), |nodes| {
                 let lowest = nodes[0].0.clone();
-                let bounds = Arc::new(nodes[1..].iter().map(|(lowest, _)| lowest.clone()).collect());
-                let children: Vec<_> = nodes.iter().map(|(_, node)| node.clone()).collect();
-                (lowest, Node::Branch(Branch { bounds, records: count_records(&children), children }))
+                let bounds = nodes[1..].iter().map(|(lowest, _)| lowest.clone()).collect();
+                let children = nodes.iter().map(|(_, node)| node.clone()).collect();
+                (lowest, Node::Branch(Branch::new(bounds, children)))
             });
         }
 
@@ -104,8 +114,8 @@ impl Records {
         let mut node = &*self.root;
         loop {
             match node {
-                Node::Leaf(records) => return find(records, key).ok().and_then(|index| records.get(index)),
-                Node::Branch(branch) => node = branch.children.get(branch.child_index(key))?,
+                Node::Leaf(leaf) => return leaf.find(key.as_bytes()).ok().and_then(|index| leaf.records.get(index)),
+                Node::Branch(branch) => node = branch.children.get(branch.child_index(key.as_bytes()))?,
             }
         }
     }
@@ -114,7 +124,7 @@ impl Records {
     #[cfg(test)]
     fn set(&mut self, key: Key, bytes: Option<bytes::Bytes>) {
         match bytes {
-            Some(bytes) => self.insert(Content::copied(key, &bytes)),
+            Some(bytes) => self.insert(Content::new(key, &bytes)),
             None => drop(self.remove(&key)),
         }
     }
@@ -125,9 +135,7 @@ impl Records {
         let (previous, split) = insert(Arc::make_mut(&mut self.root), content);
 
         if let Some((bound, upper)) = split {
-            let children = vec![self.root.clone(), upper];
-            let records = count_records(&children);
-            self.root = Arc::new(Node::Branch(Branch { bounds: Arc::new(vec![bound]), children, records }));
+            self.root = Arc::new(Node::Branch(Branch::new(vec![bound], vec![self.root.clone(), upper])));
         }
 
         match previous {
@@ -189,7 +197,10 @@ impl Records {
 
     /// Like [`Keyspaces::list_differences`].
     pub(crate) fn list_differences(&self, other: &Self, mut nodes_max: usize) -> Option<Vec<Key>> {
-        diff::list_differences(&self.root, &other.root, &mut nodes_max)
+        let mut keys = Vec::new();
+        let mut add_key = |difference: Difference<'_>| keys.push(difference.key().clone());
+        diff::visit_differences(&self.root, &other.root, &mut nodes_max, &mut add_key)?;
+        Some(keys)
     }
 
     /// Counts the records in `first..end` without visiting them.
@@ -246,29 +257,20 @@ fn count_records(children: &[Arc<Node>]) -> usize {
     children.iter().map(|child| child.records()).sum()
 }
 
-/// Returns the index of a key, or `Err` with its insertion point.
-fn find(records: &[Content], key: &Key) -> Result<usize, usize> {
-    // Search linearly, so that the CPU can load several records in parallel. A binary search would wait for one cache
-    // miss after another.
-    let index = records.iter().position(|record| record.key() >= key).unwrap_or(records.len());
-    if records.get(index).is_some_and(|record| record.key() == key) { Ok(index) } else { Err(index) }
-}
-
 fn insert(node: &mut Node, content: Content) -> (Option<Content>, Split) {
     match node {
-        Node::Leaf(records) => match find(records, content.key()) {
-            Ok(index) => (Some(std::mem::replace(&mut records[index], content)), None),
+        Node::Leaf(leaf) => match leaf.find(content.key().as_bytes()) {
+            Ok(index) => (Some(std::mem::replace(&mut leaf.records[index], content)), None),
             Err(index) => {
-                records.reserve_exact(leaf_capacity(records.len()) - records.len());
-                records.insert(index, content);
-                (None, split_leaf(records))
+                leaf.insert(index, content);
+                (None, leaf.split())
             }
         },
         Node::Branch(branch) => {
-            let index = branch.child_index(content.key());
+            let index = branch.child_index(content.key().as_bytes());
             let (previous, split) = insert(Arc::make_mut(&mut branch.children[index]), content);
             if let Some((bound, upper)) = split {
-                Arc::make_mut(&mut branch.bounds).insert(index, bound);
+                branch.change_bounds(|bounds| bounds.insert(index, bound));
                 branch.children.insert(index + 1, upper);
             }
             branch.records += usize::from(previous.is_none());
@@ -281,9 +283,13 @@ fn insert(node: &mut Node, content: Content) -> (Option<Content>, Split) {
 /// [`Branch::rebalance_child`].
 fn remove(node: &mut Node, key: &Key) -> Option<Content> {
     match node {
-        Node::Leaf(records) => find(records, key).ok().map(|index| records.remove(index)),
+        Node::Leaf(leaf) => {
+            let index = leaf.find(key.as_bytes()).ok()?;
+            leaf.heads.remove(index);
+            Some(leaf.records.remove(index))
+        }
         Node::Branch(branch) => {
-            let index = branch.child_index(key);
+            let index = branch.child_index(key.as_bytes());
             let previous = remove(Arc::make_mut(&mut branch.children[index]), key);
             branch.records -= usize::from(previous.is_some());
             branch.rebalance_child(index);
@@ -292,21 +298,60 @@ fn remove(node: &mut Node, key: &Key) -> Option<Content> {
     }
 }
 
-fn split_leaf(records: &mut Vec<Content>) -> Split {
-    if records.len() <= NODE_MAX {
-        return None;
+impl Leaf {
+    fn new(records: Vec<Content>) -> Self {
+        Self { heads: Heads::new(records.iter().map(Content::key)), records }
     }
 
-    let upper = records.split_off(records.len() / 2);
-    records.shrink_to_fit();
-    let bound = upper.first()?.key().clone();
-    Some((bound, Arc::new(Node::Leaf(upper))))
+    fn rebuild_heads(&mut self) {
+        self.heads = Heads::new(self.records.iter().map(Content::key));
+    }
+
+    /// Returns the index of a key, or `Err` with its insertion point.
+    #[inline]
+    fn find(&self, key: &[u8]) -> Result<usize, usize> {
+        self.heads.search(key, |index| self.records[index].key().as_bytes().cmp(key))
+    }
+
+    fn insert(&mut self, index: usize, content: Content) {
+        let has_prefix = self.heads.insert(index, content.key());
+        self.records.reserve_exact(leaf_capacity(self.records.len()) - self.records.len());
+        self.records.insert(index, content);
+        if !has_prefix {
+            self.rebuild_heads();
+        }
+    }
+
+    fn split(&mut self) -> Split {
+        if self.records.len() <= NODE_MAX {
+            return None;
+        }
+
+        let upper = self.records.split_off(self.records.len() / 2);
+        self.records.shrink_to_fit();
+        self.rebuild_heads();
+        let bound = upper.first()?.key().clone();
+        Some((bound, Arc::new(Node::Leaf(Self::new(upper)))))
+    }
 }
 
 impl Branch {
+    fn new(bounds: Vec<Key>, children: Vec<Arc<Node>>) -> Self {
+        Self { heads: Heads::new(bounds.iter()), bounds: Arc::new(bounds), records: count_records(&children), children }
+    }
+
     /// The child that a key belongs to.
-    fn child_index(&self, key: &Key) -> usize {
-        self.bounds.partition_point(|bound| bound <= key)
+    #[inline]
+    fn child_index(&self, key: &[u8]) -> usize {
+        self.heads
+            .search(key, |index| self.bounds[index].as_bytes().cmp(key))
+            .map_or_else(|index| index, |index| index + 1)
+    }
+
+    fn change_bounds<T>(&mut self, change: impl FnOnce(&mut Vec<Key>) -> T) -> T {
+        let result = change(Arc::make_mut(&mut self.bounds));
+        self.heads = Heads::new(self.bounds.iter());
+        result
     }
 
     fn split(&mut self) -> Split {
@@ -314,16 +359,12 @@ impl Branch {
             return None;
         }
 
-        let half = self.children.len() / 2;
-        let children = self.children.split_off(half);
-        let bounds = Arc::make_mut(&mut self.bounds);
-        let upper = bounds.split_off(half);
         // The key between the two halves moves up to the parent.
-        let bound = bounds.pop()?;
-
-        let records = count_records(&children);
-        self.records -= records;
-        Some((bound, Arc::new(Node::Branch(Self { bounds: Arc::new(upper), children, records }))))
+        let half = self.children.len() / 2;
+        let (bounds, middle) = self.change_bounds(|bounds| (bounds.split_off(half), bounds.pop()));
+        let upper = Self::new(bounds, self.children.split_off(half));
+        self.records -= upper.records;
+        Some((middle?, Arc::new(Node::Branch(upper))))
     }
 
     /// Removes the child at `index` if it is empty, or merges it with a sibling if it is small.
@@ -332,12 +373,12 @@ impl Branch {
         if len == 0 {
             self.children.remove(index);
             if !self.bounds.is_empty() {
-                Arc::make_mut(&mut self.bounds).remove(index.saturating_sub(1));
+                self.change_bounds(|bounds| bounds.remove(index.saturating_sub(1)));
             }
         } else if len < MERGE_THRESHOLD && self.children.len() > 1 {
             let left = index.saturating_sub(1);
             if self.children[left].len() + self.children[left + 1].len() <= MERGED_NODE_MAX {
-                let bound = Arc::make_mut(&mut self.bounds).remove(left);
+                let bound = self.change_bounds(|bounds| bounds.remove(left));
                 let right = self.children.remove(left + 1);
                 Arc::make_mut(&mut self.children[left]).merge(bound, Arc::unwrap_or_clone(right));
             }
@@ -348,7 +389,7 @@ impl Branch {
 impl Node {
     fn len(&self) -> usize {
         match self {
-            Self::Leaf(records) => records.len(),
+            Self::Leaf(leaf) => leaf.records.len(),
             Self::Branch(branch) => branch.children.len(),
         }
     }
@@ -356,7 +397,7 @@ impl Node {
     /// The number of records under this node.
     fn records(&self) -> usize {
         match self {
-            Self::Leaf(records) => records.len(),
+            Self::Leaf(leaf) => leaf.records.len(),
             Self::Branch(branch) => branch.records,
         }
     }
@@ -367,11 +408,9 @@ impl Node {
         let mut node = self;
         loop {
             match node {
-                Self::Leaf(records) => {
-                    return below + records.partition_point(|record| record.key().as_bytes() < start);
-                }
+                Self::Leaf(leaf) => return below + leaf.find(start).unwrap_or_else(|index| index),
                 Self::Branch(branch) => {
-                    let index = branch.bounds.partition_point(|bound| bound.as_bytes() <= start);
+                    let index = branch.child_index(start);
                     below += count_records(&branch.children[..index]);
                     let Some(child) = branch.children.get(index) else { return below };
                     node = child;
@@ -383,11 +422,14 @@ impl Node {
     /// Appends the right sibling. `bound` is the key that separated the two.
     fn merge(&mut self, bound: Key, right: Self) {
         match (self, right) {
-            (Self::Leaf(records), Self::Leaf(mut more)) => records.append(&mut more),
+            (Self::Leaf(leaf), Self::Leaf(mut more)) => {
+                leaf.records.append(&mut more.records);
+                leaf.rebuild_heads();
+            }
             (Self::Branch(branch), Self::Branch(mut more)) => {
-                let bounds = Arc::make_mut(&mut branch.bounds);
-                bounds.push(bound);
-                bounds.extend(Arc::unwrap_or_clone(more.bounds));
+                branch.change_bounds(|bounds| {
+                    bounds.extend([bound].into_iter().chain(Arc::unwrap_or_clone(more.bounds)))
+                });
                 branch.children.append(&mut more.children);
                 branch.records += more.records;
             }
@@ -397,17 +439,25 @@ impl Node {
     }
 }
 
-impl Clone for Node {
+impl Clone for Leaf {
     /// Leaves are mostly cloned for an insert, so reserve room for it to avoid a second copy.
     fn clone(&self) -> Self {
+        let mut records = Vec::with_capacity(leaf_capacity(self.records.len()));
+        Content::prefetch(&self.records);
+        records.extend_from_slice(&self.records);
+        Self { records, heads: self.heads.clone() }
+    }
+}
+
+impl Clone for Node {
+    fn clone(&self) -> Self {
         match self {
-            Self::Leaf(records) => {
-                let mut copy = Vec::with_capacity(leaf_capacity(records.len()));
-                Content::prefetch(records);
-                copy.extend_from_slice(records);
-                Self::Leaf(copy)
+            Self::Leaf(leaf) => Self::Leaf(leaf.clone()),
+            Self::Branch(branch) => {
+                // Load the children's counts first, so that the cache misses overlap.
+                std::hint::black_box(branch.children.iter().fold(0, |sum, child| sum ^ Arc::strong_count(child)));
+                Self::Branch(branch.clone())
             }
-            Self::Branch(branch) => Self::Branch(branch.clone()),
         }
     }
 }
@@ -421,25 +471,21 @@ struct RecordIter<'a> {
 
 impl<'a> RecordIter<'a> {
     fn from(root: &'a Node, start: Bound<&[u8]>) -> Self {
-        let is_before_start = |key: &Key| match start {
-            Bound::Included(start) => key.as_bytes() < start,
-            Bound::Excluded(start) => key.as_bytes() <= start,
-            Bound::Unbounded => false,
-        };
-
         let mut above = Vec::new();
         let mut node = root;
         loop {
             match node {
-                Node::Leaf(records) => {
-                    let leaf = records[records.partition_point(|record| is_before_start(record.key()))..].iter();
-                    return Self { above, leaf };
+                Node::Leaf(leaf) => {
+                    let first = match start {
+                        Bound::Included(start) => leaf.find(start).unwrap_or_else(|index| index),
+                        Bound::Excluded(start) => leaf.find(start).map_or_else(|index| index, |index| index + 1),
+                        Bound::Unbounded => 0,
+                    };
+                    return Self { above, leaf: leaf.records[first..].iter() };
                 }
                 Node::Branch(branch) => {
                     let index = match start {
-                        Bound::Included(start) | Bound::Excluded(start) => {
-                            branch.bounds.partition_point(|bound| bound.as_bytes() <= start)
-                        }
+                        Bound::Included(start) | Bound::Excluded(start) => branch.child_index(start),
                         Bound::Unbounded => 0,
                     };
                     let mut children = branch.children[index..].iter();
@@ -457,7 +503,9 @@ impl<'a> RecordIter<'a> {
         let mut node = root;
         loop {
             match node {
-                Node::Leaf(records) => return Self { above, leaf: records.get(skip..).unwrap_or_default().iter() },
+                Node::Leaf(Leaf { records, .. }) => {
+                    return Self { above, leaf: records.get(skip..).unwrap_or_default().iter() };
+                }
                 Node::Branch(branch) => {
                     let mut children = branch.children.iter();
                     let child = loop {
@@ -477,7 +525,7 @@ impl<'a> RecordIter<'a> {
     fn next_leaf(&mut self) -> bool {
         while let Some(children) = self.above.last_mut() {
             match children.next().map(|node| &**node) {
-                Some(Node::Leaf(records)) => {
+                Some(Node::Leaf(Leaf { records, .. })) => {
                     Content::prefetch(records);
                     self.leaf = records.iter();
                     return true;
@@ -537,7 +585,7 @@ mod tests {
         assert!(node.len() <= NODE_MAX);
 
         match node {
-            Node::Leaf(records) => {
+            Node::Leaf(Leaf { records, .. }) => {
                 assert!(records.is_sorted_by(|one, next| one.key() < next.key()));
                 assert!(
                     records

@@ -22,19 +22,21 @@ mod layers;
 mod load;
 mod merge;
 mod readers;
+mod versions;
 mod withdrawals;
 
 use std::sync::Arc;
 
-use types::{ChainId, Generation, Hash, Position, UnixMillis, debug_invariant};
+use types::{ChainId, FeatureLevel, Generation, Hash, Position, UnixMillis, debug_invariant};
 
 pub use accept::ChainError;
-pub use buckets::{BUCKETS, BucketSizes, bucket_hash, state_root_of_buckets};
+pub use buckets::{BUCKETS, BucketSizes, Buckets, bucket_hash, state_root_of_buckets};
 pub use changed::Basis;
 pub use layers::{Entries, Layer, ReadError, ReadMode, find_in_layers};
 pub use merge::merge_entries;
 pub use readers::RecordError;
 pub(crate) use readers::{decode, decode_content, decode_summary};
+pub(crate) use versions::{decode_entry, decode_value};
 pub use withdrawals::{Withdrawal, Withdrawals};
 
 use crate::{
@@ -68,17 +70,19 @@ pub struct Propagated {
     layout: Layout,
     changed: changed::ChangeTracker,
     head: ChainHead,
+    /// The feature level in the settings, if they exist and can be decoded. A command asks for it a dozen times.
+    pub(crate) level: Option<FeatureLevel>,
 }
 
 #[derive(Clone)]
 enum Layout {
-    InMemory(buckets::Buckets),
+    InMemory(buckets::LazyBuckets),
     Layered(layers::Stack),
 }
 
 impl Default for Layout {
     fn default() -> Self {
-        Self::InMemory(buckets::Buckets::default())
+        Self::InMemory(buckets::LazyBuckets::default())
     }
 }
 
@@ -93,6 +97,16 @@ impl Propagated {
     /// The state before the first change set, at position 0.0.
     pub fn empty() -> Self {
         Self::default()
+    }
+
+    fn new(records: Keyspaces, layout: Layout, head: ChainHead) -> Self {
+        let mut state = Self { records, layout, head, changed: changed::ChangeTracker::default(), level: None };
+        state.read_level();
+        state
+    }
+
+    fn read_level(&mut self) {
+        self.level = self.settings().ok().flatten().map(|settings| settings.feature_level);
     }
 
     pub const fn position(&self) -> Position {
@@ -112,11 +126,11 @@ impl Propagated {
         self.head
     }
 
-    /// The root of the Merkle tree over all records. The first call after a change rehashes the modified buckets, and
+    /// The root of the Merkle tree over all records. The first call after a change hashes what has changed, and
     /// all clones share the result. On an edge it is the [assumed](Propagated::assume_root) root.
     pub fn state_root(&self) -> Hash {
         match &self.layout {
-            Layout::InMemory(buckets) => buckets.state_root(),
+            Layout::InMemory(buckets) => buckets.state_root(&self.records, self.changed.sequence()),
             Layout::Layered(stack) => stack.root.unwrap_or(Hash::ZERO),
         }
     }
@@ -141,9 +155,10 @@ impl Propagated {
         self.records.tree_for(key)
     }
 
-    fn buckets(&self) -> &buckets::Buckets {
+    /// A control node's records by bucket, which is how a snapshot sends them.
+    pub fn buckets(&self) -> Buckets {
         let Layout::InMemory(buckets) = &self.layout else { unreachable!("an edge's state has no buckets") };
-        buckets
+        buckets.buckets(&self.records, self.changed.sequence())
     }
 
     /// Finds a record in memory. On an edge, it must be resident.
@@ -197,17 +212,6 @@ impl Propagated {
         self.records.iter()
     }
 
-    /// The records of a range of buckets, by bucket and then by key. This is a chunk of a snapshot. The state root
-    /// covers [`Propagated::bucket_hashes`], so each bucket can be verified by itself.
-    pub fn bucket_records(&self, range: std::ops::Range<u16>) -> impl Iterator<Item = (&Key, &Content)> {
-        self.buckets().records(range)
-    }
-
-    /// The hashes of all buckets, in order. [`state_root_of_buckets`] computes the state root from them.
-    pub fn bucket_hashes(&self) -> Vec<Hash> {
-        self.buckets().hashes()
-    }
-
     /// The statement that a control node signs for a batch that ends in this state.
     pub fn batch_statement(&self, cluster: types::ClusterId) -> BatchStatement {
         BatchStatement {
@@ -239,7 +243,7 @@ impl Propagated {
             while written.next_if(|content| content.key() < key).is_some() {}
             let content = value.as_deref().map(|value| {
                 let same = written.next_if(|content| content.key() == key && content.as_bytes() == value);
-                same.unwrap_or_else(|| Content::unhashed(key.clone(), value))
+                same.unwrap_or_else(|| Content::new(key.clone(), value))
             });
             self.change(key, content);
         }
@@ -252,14 +256,11 @@ impl Propagated {
     pub(crate) fn change(&mut self, key: &Key, content: Option<Content>) {
         self.changed.record_change(key);
         match (&mut self.layout, content) {
-            (Layout::InMemory(buckets), Some(mut content)) => {
-                content.store_hashes();
-                buckets.bucket_mut(content.bucket()).insert(content.clone());
-                self.records.insert(content);
-            }
-            (Layout::InMemory(buckets), None) => {
-                if let Some(removed) = self.records.remove(key) {
-                    buckets.bucket_mut(removed.bucket()).remove(key);
+            (Layout::InMemory(buckets), content) => {
+                buckets.forget_root();
+                match content {
+                    Some(content) => self.records.insert(content),
+                    None => drop(self.records.remove(key)),
                 }
             }
             (Layout::Layered(stack), content) => {
@@ -270,6 +271,10 @@ impl Propagated {
                     None => drop(self.records.remove(key)),
                 }
             }
+        }
+
+        if key.keyspace() == Some(Keyspace::Settings) {
+            self.read_level();
         }
     }
 }

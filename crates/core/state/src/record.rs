@@ -29,6 +29,7 @@ mod storage;
 mod summary;
 mod time;
 mod time_window;
+mod values;
 mod workers;
 
 pub use crate::key::{BoundTo, RequestOwner};
@@ -76,7 +77,7 @@ pub use rotator_rules::{RotatorRules, UserWait};
 pub use rotators::{LostHolders, RotatedUser, RotatorRecord, RotatorSchedule, Urgency, UserState};
 pub use secrets::{
     AccountRecord, AuthorsRecord, ChangeStamp, JsonObjectRecord, PreviousDek, SecretExtras, SecretRecord, StoreOptions,
-    StoreRecord, ValueRecord, VaultMountsRecord, VersionEntry,
+    StoreRecord, VaultMountsRecord,
 };
 pub use sessions::{SessionRecord, SessionStage};
 pub use storage::{DestroyedRecord, OverdraftRecord, StorageLimitsRecord};
@@ -84,6 +85,8 @@ pub use summary::SecretSummary;
 pub use time::TimeResetRecord;
 pub use time_window::{InvalidWindow, TimeWindow};
 pub use types::OWN_SECRETS_STORE;
+pub(crate) use values::StoredValue;
+pub use values::{ValueExtras, ValueRecord, VersionDetails, VersionEntry};
 pub use workers::{
     BindingKind, Deployment, ModuleKind, ReplacedVersion, VersionShare, WorkerBinding, WorkerContent,
     WorkerLimitsRecord, WorkerModule, WorkerRecord, WorkerServingRecord, WorkerTarget, WorkerUsageRecord,

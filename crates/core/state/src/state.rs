@@ -63,6 +63,7 @@ use crate::{
         AuditHeadRecord, AuthorityRecord, DekRecord, DekState, EnvelopeRecord, HeadRecord, JoinTokenRecord,
         OperatorTokenRecord, OutcomeRecord, RequestOwner, RequestRecord, SecretSummary, TotalsRecord, UsageRecord,
     },
+    request_cache::RequestCache,
 };
 
 /// A record to write or to delete.
@@ -117,6 +118,7 @@ pub enum SealingDek {
 pub struct State {
     pub(crate) propagated: Propagated,
     pub(crate) control: Keyspaces,
+    pub(crate) requests: RequestCache,
     pub(crate) applied: LogIndex,
     pub(crate) time: UnixMillis,
 }
@@ -137,7 +139,7 @@ impl State {
 
     /// The total size of all keys and values, which approximates the size of a snapshot.
     pub const fn stored_bytes(&self) -> u64 {
-        self.propagated.bytes() + self.control.bytes()
+        self.propagated.bytes() + self.control_bytes()
     }
 
     /// The part that edges hold too.
@@ -157,14 +159,28 @@ impl State {
 
     /// The bytes of the records that only control nodes hold. [`State::compute_hash`] reads all of them.
     pub const fn control_bytes(&self) -> u64 {
-        self.control.bytes()
+        self.control.bytes() + self.requests.size().bytes
+    }
+
+    const fn count_control_records(&self) -> usize {
+        self.control.len() + self.requests.size().records
+    }
+
+    /// The records that only control nodes hold, sorted by key.
+    fn list_control_records(&self) -> impl Iterator<Item = Content> {
+        let mut requests = self.requests.list_records().peekable();
+        let mut others = self.control.iter().peekable();
+        std::iter::from_fn(move || {
+            let request = requests.next_if(|request| others.peek().is_none_or(|(key, _)| request.key() < *key));
+            request.or_else(|| others.next().map(|(_, content)| content.clone()))
+        })
     }
 
     /// Hashes the whole state, so that voters can check that their states are identical. The records that edges
     /// replicate are included through the state root.
     pub fn compute_hash(&self) -> Hash {
-        let count = (self.control.len() as u64).to_be_bytes();
-        let records = self.control.iter().map(|(key, content)| digest::leaf(key, content.as_bytes()));
+        let count = (self.count_control_records() as u64).to_be_bytes();
+        let records = self.list_control_records().map(|record| digest::leaf(record.key(), record.as_bytes()));
         digest::hash_list("cinnabar control state v1", &[&self.head_record().encode(), &count], records)
     }
 
@@ -190,18 +206,22 @@ impl State {
     /// Writes a record that only control nodes hold. `None` deletes it.
     pub(crate) fn set_control(&mut self, key: Key, value: Option<Bytes>) {
         match value {
-            Some(value) => self.control.insert(Content::unhashed(key, &value)),
+            Some(value) => self.control.insert(Content::new(key, &value)),
             None => drop(self.control.remove(&key)),
         }
     }
 
-    /// The size of the records that cache requests.
-    pub(crate) fn request_bytes(&self) -> u64 {
-        let keyspaces = [Keyspace::Request, Keyspace::RequestAge, Keyspace::RequestOutcome];
-        keyspaces.iter().map(|keyspace| self.control.tree_for(&[keyspace.number()]).bytes()).sum()
+    /// Reading from an empty keyspace needs no key.
+    #[inline]
+    pub(crate) fn has_records_in(&self, keyspace: Keyspace) -> bool {
+        let records = if keyspace.is_propagated() { &self.propagated.records } else { &self.control };
+        records.has_records_in(keyspace.number())
     }
 
     pub(crate) fn read_control<K: RecordKey>(&self, key: K) -> Result<Option<K::Record>, RecordError> {
+        if !self.has_records_in(K::KEYSPACE) {
+            return Ok(None);
+        }
         let key = key.encode();
         self.control.get(&key).map(|content| decode_content(&key, content)).transpose()
     }
@@ -287,7 +307,10 @@ impl State {
 
     /// The current feature level; 1 in an empty state.
     pub fn feature_level(&self) -> Result<FeatureLevel, RecordError> {
-        Ok(self.settings()?.map_or(FeatureLevel::new(1), |settings| settings.feature_level))
+        match self.level {
+            Some(level) => Ok(level),
+            None => Ok(self.settings()?.map_or(FeatureLevel::new(1), |settings| settings.feature_level)),
+        }
     }
 
     /// Whether the signature of an audit export may cover its format.
@@ -348,7 +371,7 @@ impl State {
 
     /// The stored response to a request's first attempt, if any.
     pub fn request(&self, owner: RequestOwner, request: RequestId) -> Result<Option<RequestRecord>, RecordError> {
-        self.read_control(key::Request { owner, request })
+        self.requests.find(owner, request).map(|(_, entry)| entry.request()).transpose()
     }
 
     pub fn request_outcome(
@@ -356,7 +379,7 @@ impl State {
         owner: RequestOwner,
         request: RequestId,
     ) -> Result<Option<OutcomeRecord>, RecordError> {
-        self.read_control(key::RequestOutcome { owner, request })
+        self.requests.find(owner, request).map_or(Ok(None), |(_, entry)| entry.outcome())
     }
 
     /// Like [`Propagated::secret`], but quicker for a secret with many versions.
@@ -374,6 +397,12 @@ impl State {
 
 impl std::fmt::Debug for State {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "State(index {}, {:?}, {} control records)", self.applied, self.propagated, self.control.len())
+        write!(
+            f,
+            "State(index {}, {:?}, {} control records)",
+            self.applied,
+            self.propagated,
+            self.count_control_records()
+        )
     }
 }

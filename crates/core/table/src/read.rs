@@ -134,7 +134,7 @@ impl Table {
         for prefix in keyspaces.chunks(1).filter(|prefix| !Keyspace::is_paged(prefix)) {
             for entry in self.scan(prefix, None, ReadMode::Bulk) {
                 let (key, value) = entry?;
-                resident.extend(value.map(|value| Content::unhashed(key, &value)));
+                resident.extend(value.map(|value| Content::new(key, &value)));
             }
         }
         Ok(Propagated::from_layers(head, resident, vec![self.clone()]))

@@ -212,7 +212,7 @@ impl Loader {
         if Keyspace::is_paged(key.as_bytes()) {
             self.paged.put(key, value);
         } else {
-            self.resident.push(Content::unhashed(key, value));
+            self.resident.push(Content::new(key, value));
         }
     }
 

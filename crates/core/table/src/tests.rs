@@ -28,7 +28,7 @@ fn key(number: u8) -> Key {
     let store = StoreId::from_bytes([number % 3; 16]);
     let secret = SecretId::from_bytes([number; 16]);
     let typed = match number % 4 {
-        0 => TypedKey::Value { secret, value: ValueId::from_bytes([1; 16]) },
+        0 => TypedKey::Value { secret, slot: state::ValueSlot::Id(ValueId::from_bytes([1; 16])) },
         1 => TypedKey::Secret { store, secret },
         2 => TypedKey::SecretName { store, name: "A".repeat(usize::from(number / 2)).parse().unwrap() },
         _ => TypedKey::Node { node: NodeId::new(number.into()) },
@@ -65,8 +65,9 @@ fn read(state: &Propagated) -> Vec<(Key, Bytes)> {
 }
 
 fn load(mut loader: Loader, state: &Propagated) -> Propagated {
-    for (key, content) in state.bucket_records(0..state::BUCKETS) {
-        loader.put(key.clone(), content.as_bytes());
+    let buckets = state.buckets();
+    for content in (0..state::BUCKETS).flat_map(|bucket| buckets.records(bucket)) {
+        loader.put(content.key().clone(), content.as_bytes());
     }
     loader.finish(state.head())
 }

@@ -78,9 +78,9 @@ fn explain_missing_domain(
     let foreign = state.foreign_domains(source.node)?;
     for (_, binding) in state.bindings(consumer, None, PAGE_MAX, |_| true)?.items {
         let Some((id, secret)) = state.secrets(binding.target.store(), None, 1)?.items.pop() else { continue };
-        let Some(entry) = secret.version(secret.current) else { continue };
+        let Some(entry) = secret.current_entry() else { continue };
 
-        if let Some(value) = state.value(id, entry.value_id)?
+        if let Some(value) = state.value(id, entry)?
             && foreign.contains(&value.domain)
         {
             return Ok(Some(match state.environment_of_domain(&value.domain)? {

@@ -371,7 +371,7 @@ fn can_read(
 ) -> Result<bool, RecordError> {
     let (Ok(name), Some(record)) = (name.parse(), state.secret(store, secret)?) else { return Ok(false) };
     let is_allowed = state.binding(consumer, &name)?.is_some() && state.scopes_of(&record)?.admits(consumer.kind);
-    Ok(is_allowed && record.version(version).is_some())
+    Ok(is_allowed && state.version(secret, &record, version)?.is_some())
 }
 
 fn version_plan(

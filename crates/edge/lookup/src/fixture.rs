@@ -21,7 +21,7 @@ use seams::{
     sim::{ManualClock, SimEntropy},
 };
 use state::{
-    ChainHead, Change, ChangeSet, Key, Propagated, ServedState, Signed, TypedKey,
+    ChainHead, Change, ChangeSet, Key, Propagated, ServedState, Signed, TypedKey, ValueSlot,
     record::{
         BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenRecord, DekRecord, DekState, SecretRecord,
         SettingsRecord, StoreRecord, ValueRecord, VersionEntry, WrappedDek,
@@ -179,7 +179,7 @@ impl Fixture {
     fn load_snapshot(&self, position: Position) -> Propagated {
         let head = ChainHead { position, hash: Hash::from_bytes([9; 32]), time: START, ..ChainHead::default() };
         let resident = self.records.iter().filter(|(key, _)| !state::Keyspace::is_paged(key.as_bytes()));
-        let resident = resident.map(|(key, bytes)| state::Content::unhashed(key.clone(), bytes)).collect();
+        let resident = resident.map(|(key, bytes)| state::Content::new(key.clone(), bytes)).collect();
         let table = disk::FakeTable { records: self.records.clone(), disk: self.backend.clone().unwrap_or_default() };
         Propagated::from_layers(head, resident, vec![Arc::new(table)])
     }
@@ -269,7 +269,7 @@ impl Fixture {
             comment: Comment::new("").unwrap(),
             created: START,
             modified: START,
-            versions: Vec::new(),
+            inline_versions: Vec::new(),
             newest: Version::new(0),
             current: Version::new(0),
             previous: None,
@@ -284,11 +284,29 @@ impl Fixture {
         id
     }
 
+    /// `change` sees all versions inline. The values of those that it removes are deleted.
     pub fn edit(&mut self, id: SecretId, change: impl FnOnce(&mut SecretRecord)) {
         let key = TypedKey::Secret { store: STORE, secret: id };
         let mut record = SecretRecord::decode(&self.records[&key.clone().encode()]).unwrap();
+        record.inline_versions = self.list_versions(id, record.newest);
+        let before = record.inline_versions.clone();
         change(&mut record);
+
+        for gone in before.iter().filter(|entry| !record.inline_versions.contains(entry)) {
+            self.remove(TypedKey::Value { secret: id, slot: ValueSlot::Version(gone.version) });
+        }
+        record.extras.version_count = Some(record.inline_versions.len() as u32);
+        record.inline_versions.retain(|entry| [Some(record.current), record.candidate].contains(&Some(entry.version)));
         self.put(key, record.encode());
+    }
+
+    fn list_versions(&self, secret: SecretId, newest: Version) -> Vec<VersionEntry> {
+        let find = |version| {
+            let stored = self.records.get(&TypedKey::Value { secret, slot: ValueSlot::Version(version) }.encode())?;
+            let details = ValueRecord::decode(stored).unwrap().extras.details.unwrap();
+            Some(VersionEntry { version, value_id: details.value_id, created: details.created })
+        };
+        (1..=newest.get()).map(Version::new).filter_map(find).collect()
     }
 
     /// Adds a version and makes it current.
@@ -298,7 +316,7 @@ impl Fixture {
         let mut name = None;
         self.edit(id, |record| {
             newest = record.newest.next().unwrap();
-            record.versions.push(VersionEntry { version: newest, value_id, created: START });
+            record.inline_versions.push(VersionEntry { version: newest, value_id, created: START });
             record.previous = (record.current.get() > 0).then_some(record.current);
             record.current = newest;
             record.newest = newest;
@@ -319,8 +337,10 @@ impl Fixture {
         let wrap = DekWrap { epoch: epoch(), bytes: self.dek.wrapped.as_bytes() };
         let sealed = self.serving.keys().seal_value(&self.entropy, &context, wrap, value.as_bytes()).unwrap();
 
-        let record = ValueRecord { secret: id, dek: self.dek.id, domain: domain.clone(), sealed };
-        self.put(TypedKey::Value { secret: id, value: value_id }, record.encode());
+        let slot = ValueSlot::Version(newest);
+        let extras = VersionEntry { version: newest, value_id, created: START }.extras_in(slot);
+        let record = ValueRecord { secret: id, dek: self.dek.id, domain: domain.clone(), sealed, extras };
+        self.put(TypedKey::Value { secret: id, slot }, record.encode());
         newest
     }
 
@@ -348,7 +368,7 @@ impl Fixture {
         self.put(TypedKey::Settings, settings.encode());
         self.edit(self.first(), |secret| {
             let current = secret.current;
-            secret.versions.retain(|entry| entry.version == current);
+            secret.inline_versions.retain(|entry| entry.version == current);
         });
     }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use state::{
     Propagated, RecordError,
     limits::PAGE_MAX,
-    record::{BindingTarget, BoundTo, SecretRecord},
+    record::{BindingTarget, BoundTo, SecretRecord, VersionEntry},
 };
 use types::{
     BindingName, ConsumerKind, ConsumerRef, Position, Scope, SecretId, SecretName, SecretScopes, StoreId, Version,
@@ -100,14 +100,12 @@ impl Lookup {
         let mut values = Vec::new();
         let mut has_candidate = false;
         let now = serving.clock().wall();
-        list_readable(view, &consumer, |id, record| {
-            for entry in record.versions.iter().filter(|entry| tags.contains_key(&entry.value_id.tag())) {
-                has_candidate |= record.candidate == Some(entry.version);
-                let mut holding = Holding::new(record.store, entry.version, entry.value_id.tag(), now);
-                holding.is_untried = report.untried_tags.contains(&holding.tag);
-                values.push((id, holding));
-            }
-        })?;
+        for (id, record, entry) in find_tagged_versions(view, &consumer, tags.keys().copied().collect())? {
+            has_candidate |= record.candidate == Some(entry.version);
+            let mut holding = Holding::new(record.store, entry.version, entry.value_id.tag(), now);
+            holding.is_untried = report.untried_tags.contains(&holding.tag);
+            values.push((id, holding));
+        }
 
         let report = UseReport {
             tags,
@@ -121,6 +119,38 @@ impl Lookup {
         serving.table.queue_report(caller.describe(serving, Some(&view.state)), report);
         Ok(v1::ReportUseReply { has_candidate })
     }
+}
+
+/// Finds the versions that have these tags, among the secrets that a consumer can read.
+fn find_tagged_versions(
+    view: &View,
+    consumer: &ConsumerRef,
+    tags: BTreeSet<u64>,
+) -> Result<Vec<(SecretId, SecretRecord, VersionEntry)>, LookupError> {
+    let mut found = Vec::new();
+    let mut missing = tags.clone();
+    let mut with_history = Vec::new();
+    list_readable(view, consumer, |id, record| {
+        for entry in record.inline_versions.iter().filter(|entry| tags.contains(&entry.value_id.tag())) {
+            missing.remove(&entry.value_id.tag());
+            found.push((id, record.clone(), *entry));
+        }
+        if record.count_versions() > record.inline_versions.len() {
+            with_history.push((id, record.clone()));
+        }
+    })?;
+
+    // Older versions cost a read each. A client that is behind mostly has them from the secrets that changed last.
+    with_history.sort_by_key(|(_, record)| std::cmp::Reverse(record.modified));
+    for (id, record) in with_history {
+        if missing.is_empty() {
+            break;
+        }
+        let tagged =
+            view.state.versions(id, &record)?.into_iter().filter(|entry| missing.remove(&entry.value_id.tag()));
+        found.extend(tagged.map(|entry| (id, record.clone(), entry)));
+    }
+    Ok(found)
 }
 
 /// Lists the secrets that a consumer may read, under the consumer's own names for them. Fails if there are more than
@@ -243,8 +273,9 @@ impl<V: FnMut(SecretId, &SecretRecord)> ListBuilder<'_, V> {
 
         let candidate = find_staged(view, id, record)?.map(|(candidate, _)| candidate);
         let current = candidate.unwrap_or(record.current);
-        let entry =
-            record.version(current).ok_or_else(|| LookupError::corrupt("a secret's current version is missing"))?;
+        let entry = record
+            .inline_entry(current)
+            .ok_or_else(|| LookupError::corrupt("a secret's current version is missing"))?;
         if record.account != consumer.account || !view.state.scopes_of(record)?.admits(consumer.kind) {
             self.excluded.insert(name_variable(secret.as_ref().map_or(binding.as_str(), SecretName::as_str)));
             return Ok(false);
@@ -253,7 +284,7 @@ impl<V: FnMut(SecretId, &SecretRecord)> ListBuilder<'_, V> {
         // A store has one key domain, so its first value stands for all.
         if !view.foreign.is_empty()
             && self.bound.last().is_none_or(|last| last.binding != *binding)
-            && let Some(value) = view.state.value(id, entry.value_id)?
+            && let Some(value) = view.state.value(id, entry)?
             && let Err(reason) = check_domain(view, &value)
         {
             self.foreign.push((binding.clone(), reason));

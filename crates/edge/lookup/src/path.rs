@@ -244,18 +244,18 @@ impl Lookup {
         let view = require_view(&self.serving, view.as_deref(), query)?;
 
         let permitted = check_permission(&self.serving, view, query)?;
-        let Chosen { version, value_id, .. } = choose_version(&permitted, query.wanted)?;
+        let Chosen { entry, .. } = choose_version(&permitted, query.wanted)?;
         if !view.foreign.is_empty()
-            && let Some(record) = view.state.value_if_cached(permitted.id, value_id)?
+            && let Some(record) = view.state.value_if_cached(permitted.id, &entry)?
         {
             check_domain(view, &record)?;
         }
 
         Ok(ResolvedVersion {
             secret: permitted.id,
-            version,
+            version: entry.version,
             generation: view.position().generation,
-            tag: value_id.into(),
+            tag: entry.value_id.into(),
         })
     }
 

@@ -12,11 +12,10 @@ use seal::{DekWrap, SealError, ValueContext};
 use seams::mutation::{self, Mutation};
 use state::{
     BoundSecret, Propagated, TypedKey, Viewpoint,
-    record::{BindingRecord, BindingTarget, DekRecord, SecretRecord, ValueRecord},
+    record::{BindingRecord, BindingTarget, DekRecord, SecretRecord, ValueRecord, VersionEntry},
 };
 use types::{
-    ConsumerRef, KeyDomain, NodeId, Position, Scope, SecretId, SecretName, StoreId, UnixMillis, ValueId, Version,
-    to_millis,
+    ConsumerRef, KeyDomain, NodeId, Position, Scope, SecretId, SecretName, StoreId, UnixMillis, Version, to_millis,
     variables::{Origin, Status, Variable},
 };
 use wire::parse::{FieldError, FreshnessTarget, LookupTarget, VersionChoice};
@@ -72,7 +71,7 @@ pub(crate) fn prepare(
     let removals = serving.keys().removals();
     let (checked, basis) = view.state.with_basis(|| check_and_unlock(serving, view, query));
     let Unlocked { permitted, chosen, value, expires } = checked?;
-    let Chosen { version, written, rollout, .. } = chosen;
+    let Chosen { entry: VersionEntry { version, created: written, .. }, rollout, .. } = chosen;
     let reader = permitted.reader.clone();
     let id = permitted.id;
     let fallback = permitted.secret.current;
@@ -111,7 +110,7 @@ pub(crate) fn register_reader(
     delivery: Delivery,
 ) -> Option<Arc<Row>> {
     let Permitted { view, reader, store, id, secret, .. } = permitted;
-    let Chosen { version, value_id, rollout, .. } = *chosen;
+    let Chosen { entry: VersionEntry { version, value_id, .. }, rollout } = *chosen;
 
     let who = Reader { consumer: Some(reader), ..query.caller.describe(serving, Some(&view.state)) };
     if let Some(rollout) = rollout {
@@ -135,10 +134,10 @@ fn check_and_unlock<'a>(serving: &Serving, view: &'a View, query: &Query<'_>) ->
     let permitted = check_permission(serving, view, query)?;
     let chosen = choose_version(&permitted, query.wanted)?;
 
-    let (record, dek) = read_sealed(&permitted, chosen.value_id)?;
+    let (record, dek) = read_sealed(&permitted, &chosen.entry)?;
     check_domain(view, &record)?;
 
-    let value = unlock_key(serving, &permitted, chosen.value_id, record, &dek)?;
+    let value = unlock_key(serving, &permitted, &chosen.entry, record, &dek)?;
     let expires = query.caller.expires(serving, &view.state)?;
     Ok(Unlocked { permitted, chosen, value, expires })
 }
@@ -213,16 +212,16 @@ fn check_version_remains(permitted: &Permitted<'_>, version: Version) -> Result<
     let secret = newer.secret(permitted.store, permitted.id)?.ok_or(LookupError::Unstored)?;
     // An evicted version was not withdrawn. It is the best that this edge has, if it may read the secret's newer values.
     let entry = if newer.was_evicted(permitted.id, &secret, version)? {
-        secret.current_entry()
+        secret.current_entry().copied()
     } else {
-        secret.version(version)
+        newer.version(permitted.id, &secret, version)?
     };
-    let value_id = entry.ok_or(LookupError::Unstored)?.value_id;
+    let entry = entry.ok_or(LookupError::Unstored)?;
 
     let Some(edge) = permitted.view.edge else { return Ok(()) };
     let foreign = newer.foreign_domains(edge)?;
     if !foreign.is_empty()
-        && let Some(ValueRecord { domain, .. }) = newer.value(permitted.id, value_id)?
+        && let Some(ValueRecord { domain, .. }) = newer.value(permitted.id, &entry)?
         && foreign.contains(&domain)
     {
         return Err(explain_foreign_domain(newer, edge, domain)?);
@@ -462,9 +461,7 @@ fn no_such_secret(consumer: &ConsumerRef, wanted: &LookupTarget, name: &SecretNa
 
 /// The version that a lookup gets.
 pub(crate) struct Chosen {
-    pub(crate) version: Version,
-    pub(crate) value_id: ValueId,
-    written: UnixMillis,
+    pub(crate) entry: VersionEntry,
     /// The id of the rollout, if the version is its candidate.
     pub(crate) rollout: Option<Position>,
 }
@@ -511,7 +508,7 @@ pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -
         VersionChoice::Exact(version) => Some(version),
     };
 
-    let entry = version.and_then(|version| secret.version(version));
+    let entry = version.map_or(Ok(None), |version| permitted.view.state.version(permitted.id, secret, version))?;
     let entry = entry.ok_or_else(|| LookupError::NoSuchVersion {
         binding: wanted.binding.clone(),
         secret: wanted.secret.clone(),
@@ -520,15 +517,15 @@ pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -
     check_version_remains(permitted, entry.version)?;
 
     let rollout = staged.filter(|(candidate, _)| *candidate == entry.version).map(|(_, rollout)| rollout);
-    Ok(Chosen { version: entry.version, value_id: entry.value_id, written: entry.created, rollout })
+    Ok(Chosen { entry, rollout })
 }
 
 /// Reads the encrypted value and its wrapped data key. Every state has both records for each value, so a missing one
 /// means that the replica is corrupt.
-fn read_sealed(permitted: &Permitted<'_>, value: ValueId) -> Result<(ValueRecord, DekRecord), LookupError> {
+fn read_sealed(permitted: &Permitted<'_>, entry: &VersionEntry) -> Result<(ValueRecord, DekRecord), LookupError> {
     let state = &permitted.view.state;
     let record =
-        state.value(permitted.id, value)?.ok_or_else(|| LookupError::corrupt("a version's value is missing"))?;
+        state.value(permitted.id, entry)?.ok_or_else(|| LookupError::corrupt("a version's value is missing"))?;
     let dek = state
         .dek(permitted.secret.account, record.dek)?
         .ok_or_else(|| LookupError::corrupt("a value's data key is missing"))?;
@@ -561,7 +558,7 @@ fn explain_foreign_domain(state: &Propagated, edge: NodeId, domain: KeyDomain) -
 fn unlock_key(
     serving: &Serving,
     permitted: &Permitted<'_>,
-    value_id: ValueId,
+    entry: &VersionEntry,
     record: ValueRecord,
     dek: &DekRecord,
 ) -> Result<ReadyValue, LookupError> {
@@ -571,7 +568,7 @@ fn unlock_key(
         store: permitted.store,
         secret: permitted.id,
         name: &secret.name,
-        value_id,
+        value_id: entry.value_id,
         dek: record.dek,
         domain: &record.domain,
     };
@@ -584,7 +581,7 @@ fn unlock_key(
         serving.keys().derive_value_key(&context, wrap).map_err(|error| convert_seal_error(permitted.id, error))?;
 
     let state = &permitted.view.state;
-    let value_key = || TypedKey::Value { secret: permitted.id, value: value_id }.encode();
+    let value_key = || TypedKey::Value { secret: permitted.id, slot: secret.slot_of(entry) }.encode();
     let stored = if state.is_layered() { None } else { state.get(&value_key()) };
     Ok(ReadyValue::new(key, record.sealed, stored))
 }

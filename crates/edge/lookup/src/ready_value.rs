@@ -1,9 +1,12 @@
 //! An encrypted value together with its key, in as little memory as possible.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    ops::Range,
+    sync::{Arc, OnceLock},
+};
 
 use seal::{ExpandedKey, Plaintext, SealError, ValueKey};
-use state::Content;
+use state::{Content, record::ValueRecord};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use types::{SealedValue, ValueId};
 
@@ -15,8 +18,8 @@ pub(crate) struct ReadyValue {
 }
 
 enum SealedBytes {
-    /// The last `len` bytes of a record in a control node's state.
-    Shared { record: Content, len: u32 },
+    /// A part of a record in a control node's state.
+    Shared { record: Content, range: Range<u32> },
     /// A copy, which does not keep an edge's page in memory.
     Owned(Box<[u8]>),
 }
@@ -32,12 +35,12 @@ impl ReadyValue {
 
     /// `record` is the stored record from which `sealed` was decoded.
     pub(crate) fn new(key: ValueKey, sealed: SealedValue, record: Option<&Content>) -> Self {
-        let bytes = sealed.as_bytes();
-        let sealed = match record {
-            Some(record) if record.as_bytes().ends_with(bytes) => {
-                SealedBytes::Shared { record: record.clone(), len: bytes.len() as u32 }
+        let shared = record.and_then(|record| Some((record, ValueRecord::locate_sealed(record.as_bytes()).ok()?)));
+        let sealed = match shared {
+            Some((record, range)) => {
+                SealedBytes::Shared { record: record.clone(), range: range.start as u32..range.end as u32 }
             }
-            _ => SealedBytes::Owned(Vec::from(sealed).into()),
+            None => SealedBytes::Owned(Vec::from(sealed).into()),
         };
         Self { key, sealed, expanded: OnceLock::new() }
     }
@@ -49,10 +52,7 @@ impl ReadyValue {
     #[inline]
     fn sealed(&self) -> &[u8] {
         match &self.sealed {
-            SealedBytes::Shared { record, len } => {
-                let stored = record.as_bytes();
-                &stored[stored.len() - *len as usize..]
-            }
+            SealedBytes::Shared { record, range } => &record.as_bytes()[range.start as usize..range.end as usize],
             SealedBytes::Owned(bytes) => bytes,
         }
     }

@@ -181,7 +181,7 @@ impl RolloutObservations {
     fn check_runs(&mut self, secrets: &[(SecretId, StagedRecord)], records: &[Option<SecretRecord>], runs: &[Run]) {
         for ((secret, staged), record) in secrets.iter().zip(records) {
             let Some(record) = record else { continue };
-            let Some(candidate) = record.version(staged.version) else { continue };
+            let Some(candidate) = record.inline_entry(staged.version) else { continue };
             let soak = Duration::from_millis(staged.soak_ms);
 
             for run in runs.iter().filter(|run| run.secret == *secret) {

@@ -145,16 +145,17 @@ impl Tree<'_> {
         let is_served = |version| {
             choose_version(&permitted, &LookupTarget { which: VersionChoice::Exact(version), ..wanted.clone() }).is_ok()
         };
-        let versions = permitted
-            .secret
-            .versions
+        let versions = self
+            .view
+            .state
+            .versions(permitted.id, &permitted.secret)?
             .iter()
             .filter(|entry| is_served(entry.version))
             .map(|entry| (entry.version, entry.created))
             .collect();
 
         Ok(History {
-            current: choose_version(&permitted, &wanted)?.version,
+            current: choose_version(&permitted, &wanted)?.entry.version,
             created: permitted.secret.created,
             versions,
             versions_max: self.view.state.version_limit(permitted.secret.store)?,

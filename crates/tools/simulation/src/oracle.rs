@@ -666,11 +666,12 @@ impl Expected {
         record: &SecretRecord,
         state: &Propagated,
     ) -> Result<(), String> {
+        let versions = state.versions(secret, record).map_err(|error| error.to_string())?;
         let mut may_be_current = Vec::new();
         let mut last_acknowledged = None;
         for ExpectedValue { value, written, version } in &self.values {
             let found: Vec<Version> =
-                record.versions.iter().filter(|entry| entry.value_id == *value).map(|entry| entry.version).collect();
+                versions.iter().filter(|entry| entry.value_id == *value).map(|entry| entry.version).collect();
             match (written, found.as_slice()) {
                 (_, [_, _, ..]) => return Err(format!("has the value {value} twice")),
                 (Happened::Yes, [actual]) if Some(*actual) == *version => last_acknowledged = Some(*actual),
@@ -689,7 +690,7 @@ impl Expected {
         }
 
         if let Some(unexpected) =
-            record.versions.iter().find(|entry| self.values.iter().all(|sent| sent.value != entry.value_id))
+            versions.iter().find(|entry| self.values.iter().all(|sent| sent.value != entry.value_id))
         {
             return Err(format!("has the value {}, which nobody sent", unexpected.value_id));
         }
@@ -697,10 +698,10 @@ impl Expected {
             return Err(format!("has the comment {:?}, not one of {:?}", record.comment.as_str(), self.comments));
         }
 
-        let current = record.current_entry().map(|entry| entry.value_id).ok_or("has no current version")?;
+        let current = record.current_entry().ok_or("has no current version")?;
         let stored = state.value(secret, current).map_err(|error| error.to_string())?.ok_or("has no stored value")?;
-        if !model.values.get(&current).is_some_and(|known| known.sealed.contains(&stored.sealed)) {
-            return Err(format!("has other bytes for the value {current} than were sent"));
+        if !model.values.get(&current.value_id).is_some_and(|known| known.sealed.contains(&stored.sealed)) {
+            return Err(format!("has other bytes for the value {} than were sent", current.value_id));
         }
         Ok(())
     }

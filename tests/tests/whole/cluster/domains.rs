@@ -70,8 +70,9 @@ impl Thief {
         let mut opened = BTreeSet::new();
         for state in history {
             for (secret, record, ()) in state.all_secrets(None, 100, |_, _| Ok(Some(()))).unwrap().items {
-                for value_id in record.versions.iter().map(|entry| entry.value_id) {
-                    let value = state.value(secret, value_id).unwrap().unwrap();
+                for entry in state.versions(secret, &record).unwrap() {
+                    let value_id = entry.value_id;
+                    let value = state.value(secret, &entry).unwrap().unwrap();
                     let account = record.account;
                     let store = record.store;
                     let name = &record.name;

@@ -54,7 +54,7 @@ impl StolenKeys {
         let named = |_, secret: &state::record::SecretRecord| Ok((secret.name.as_str() == name).then_some(()));
         let (id, secret, ()) = state.all_secrets(None, 64, named).unwrap().items.remove(0);
         let open = |version: &state::record::VersionEntry| {
-            let value = state.value(id, version.value_id).unwrap().unwrap();
+            let value = state.value(id, version).unwrap().unwrap();
             let dek = state.dek(secret.account, value.dek).unwrap().unwrap();
             let wrap = dek.wraps.iter().find(|wrap| wrap.domain == value.domain).unwrap();
             let context = ValueContext {
@@ -68,7 +68,7 @@ impl StolenKeys {
             };
             ring.open_value(&context, DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes }, &value.sealed)
         };
-        secret.versions.iter().map(open).collect()
+        state.versions(id, &secret).unwrap().iter().map(open).collect()
     }
 }
 

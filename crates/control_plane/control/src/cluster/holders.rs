@@ -34,6 +34,7 @@ const INSTANCES_NAMED: usize = 5;
 
 /// The last report of each node that serves lookups.
 pub(crate) struct HolderSurvey {
+    state: State,
     recent: Arc<RecentChanges>,
     nodes: Vec<SurveyedNode>,
     /// By the monotonic clock.
@@ -91,7 +92,7 @@ impl HolderSurvey {
                 nodes.push(SurveyedNode { id, name: node.name.to_string(), created: node.created, report, is_fresh });
             }
         }
-        Ok(Self { recent: core.recent.clone(), nodes, now, losses_since: UnixMillis::default() })
+        Ok(Self { state: state.clone(), recent: core.recent.clone(), nodes, now, losses_since: UnixMillis::default() })
     }
 
     /// Limits the survey to a question about the period since `time`. A crash loses at most a minute of new holders,
@@ -116,12 +117,12 @@ impl HolderSurvey {
         for (node, instance) in self.each_instance() {
             let listed = instance.versions.iter().filter(|held| held.secret == secret);
             holders.extend(listed.map(|held| node.describe_holding(instance, held)));
-            let in_store = node.find_in_store(&self.recent, instance, secret, record);
+            let in_store = node.find_in_store(self, instance, secret, record);
             holders.extend(in_store.map(|held| node.describe_holding(instance, &held)));
         }
 
         for holder in &mut holders {
-            holder.lost = is_lost(record, holder);
+            holder.lost = is_lost(&self.state, secret, record, holder);
         }
         holders
     }
@@ -142,7 +143,7 @@ impl HolderSurvey {
             for holder in self.list_holders(id, &dependant) {
                 let parts = ingredients.list_for(Version::new(holder.version));
                 for part in parts.filter(|part| part.secret == secret && part.version != record.current) {
-                    let tag = record.version(part.version).map(|entry| entry.value_id.tag());
+                    let tag = state.version(secret, record, part.version)?.map(|entry| entry.value_id.tag());
                     if holder.certain || tag.is_some() {
                         let version = part.version.get();
                         let holder = v1::SecretHolder { version, tag: tag.unwrap_or(0), lost: false, ..holder.clone() };
@@ -184,8 +185,14 @@ impl HolderSurvey {
         domain: Option<&KeyDomain>,
     ) -> impl Iterator<Item = Result<v1::UnreportedNode, RecordError>> {
         let changed_at = self.recent.changed_at(secret);
+        let asked = match versions {
+            Versions::Exactly(version) => state.version(secret, record, version).ok().flatten(),
+            Versions::All | Versions::UpTo(_) => None,
+        };
+        let created = asked.map_or(record.created, |entry| entry.created);
+
         self.nodes.iter().filter_map(move |node| {
-            let reason = node.explain_gap(self, changed_at, record, versions)?;
+            let reason = node.explain_gap(self, changed_at, record, versions, created)?;
             match state.domains_of_node(node.id) {
                 Ok(domains) if domain.is_some_and(|domain| !domains.contains(domain)) => None,
                 Ok(_) => Some(Ok(v1::UnreportedNode { node: node.name.clone(), reason })),
@@ -211,8 +218,7 @@ impl HolderSurvey {
                     Entry::Occupied(known) => known.into_mut(),
                     Entry::Vacant(new) => new.insert(read_secrets(state, store.id)?),
                 };
-                let find =
-                    |(id, record): &(SecretId, SecretRecord)| node.find_in_store(&self.recent, instance, *id, record);
+                let find = |(id, record): &(SecretId, SecretRecord)| node.find_in_store(self, instance, *id, record);
                 held.extend(secrets.iter().filter_map(find).map(|held| describe(&held)));
             }
 
@@ -315,7 +321,7 @@ impl HolderSurvey {
             let (secret, record) = found?;
             for (node, instance) in &untried {
                 let is_listed = instance.versions.iter().any(|held| held.secret == secret);
-                if is_listed || node.find_in_store(&self.recent, instance, secret, &record).is_some() {
+                if is_listed || node.find_in_store(self, instance, secret, &record).is_some() {
                     return Ok(Some(node.describe_instance(instance)));
                 }
             }
@@ -328,7 +334,7 @@ impl HolderSurvey {
         let holds_any = |(node, instance): &(&SurveyedNode, &Instance)| {
             secrets.iter().any(|(secret, record)| {
                 instance.versions.iter().any(|held| held.secret == *secret)
-                    || node.find_in_store(&self.recent, instance, *secret, record).is_some()
+                    || node.find_in_store(self, instance, *secret, record).is_some()
             })
         };
         let holders: Vec<_> = self.each_instance().filter(holds_any).collect();
@@ -375,7 +381,7 @@ impl SurveyedNode {
     /// Returns the version that an instance holds because it holds the secret's whole store.
     fn find_in_store(
         &self,
-        recent: &RecentChanges,
+        survey: &HolderSurvey,
         instance: &Instance,
         secret: SecretId,
         record: &SecretRecord,
@@ -387,11 +393,14 @@ impl SurveyedNode {
             return None;
         }
 
-        let changed_at = recent.changed_at(secret);
+        let changed_at = survey.recent.changed_at(secret);
         let is_unchanged =
             changed_at <= position || (changed_at.generation == position.generation && record.modified < report.time);
-        let (entry, is_known) =
-            if is_unchanged { (record.current_entry()?, true) } else { infer_earlier_version(record, report.time)? };
+        let (entry, is_known) = if is_unchanged {
+            (*record.current_entry()?, true)
+        } else {
+            infer_earlier_version(&survey.state, secret, record, report.time)?
+        };
 
         Some(ListedVersion {
             secret,
@@ -402,13 +411,15 @@ impl SurveyedNode {
         })
     }
 
-    /// Explains why the node may have holders that are missing from its report.
+    /// Explains why the node may have holders that are missing from its report. None of `versions` is older than
+    /// `created`.
     fn explain_gap(
         &self,
         survey: &HolderSurvey,
         changed_at: Position,
         record: &SecretRecord,
         versions: Versions,
+        created: UnixMillis,
     ) -> Option<String> {
         let Some(Received { content, at, .. }) = self.report.as_deref() else {
             return Some("no report (down, not upgraded, or not heard from yet)".to_owned());
@@ -419,10 +430,6 @@ impl SurveyedNode {
             Cut::Nothing => false,
             Cut::CurrentVersions => versions.contains(record.current.get()),
             Cut::AnyVersions => true,
-        };
-        let created = match versions {
-            Versions::Exactly(version) => record.version(version).map_or(record.created, |entry| entry.created),
-            Versions::All | Versions::UpTo(_) => record.created,
         };
 
         if !self.is_fresh {
@@ -441,9 +448,14 @@ impl SurveyedNode {
 
 /// Returns the version that was current at `time`, for a secret that has changed since, and whether that is certain.
 /// A record does not tell a rollback from an edit of its comment, so this errs towards an old version.
-fn infer_earlier_version(record: &SecretRecord, time: UnixMillis) -> Option<(&VersionEntry, bool)> {
-    let current = record.current_entry()?;
-    let Some(previous) = record.previous.and_then(|previous| record.version(previous)) else {
+fn infer_earlier_version(
+    state: &State,
+    secret: SecretId,
+    record: &SecretRecord,
+    time: UnixMillis,
+) -> Option<(VersionEntry, bool)> {
+    let current = *record.current_entry()?;
+    let Some(previous) = record.previous.and_then(|previous| state.version(secret, record, previous).ok()?) else {
         return Some((current, record.newest == Version::new(1)));
     };
     if previous.created <= time {
@@ -451,7 +463,7 @@ fn infer_earlier_version(record: &SecretRecord, time: UnixMillis) -> Option<(&Ve
         return Some((previous, is_one_write));
     }
 
-    let earlier = record.versions.iter().rfind(|entry| entry.created <= time);
+    let earlier = state.versions(secret, record).ok()?.into_iter().rfind(|entry| entry.created <= time);
     Some((earlier.unwrap_or(previous), false))
 }
 
@@ -460,9 +472,10 @@ fn read_secrets(state: &State, store: StoreId) -> Result<Vec<(SecretId, SecretRe
 }
 
 /// Whether the held value was written after the backup from which the cluster was restored.
-pub(crate) fn is_lost(record: &SecretRecord, holder: &v1::SecretHolder) -> bool {
+pub(crate) fn is_lost(state: &State, secret: SecretId, record: &SecretRecord, holder: &v1::SecretHolder) -> bool {
     let version = Version::new(holder.version);
-    record.version(version).map_or(version > record.newest, |entry| entry.value_id.tag() != holder.tag)
+    let retained = state.version(secret, record, version).ok().flatten();
+    retained.map_or(version > record.newest, |entry| entry.value_id.tag() != holder.tag)
 }
 
 fn serves_lookups(node: &NodeRecord) -> bool {

@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use state::{
     Key, State, TypedKey,
     limits::PAGE_MAX,
-    record::{SecretRecord, ValueRecord},
+    record::{SecretRecord, ValueRecord, VersionEntry},
 };
-use types::{KeyDomain, NodeId, SecretId, UnixMillis, ValueId, Version};
+use types::{KeyDomain, NodeId, SecretId, UnixMillis, Version};
 use wire::v1;
 
 use crate::{cluster::runners::Runners, error::ApiError};
@@ -36,7 +36,8 @@ pub(crate) fn list_exposed(
     // List live secrets first, unless the cursor is already past them.
     if deleted_cursor.is_none() {
         let page = state.all_secrets(after, limit, |secret, record| {
-            list_exposed_versions(state, record, held, |value| state.value(secret, value)).map(non_empty)
+            list_exposed_versions(state, &state.versions(secret, record)?, held, |entry| state.value(secret, entry))
+                .map(non_empty)
         });
         let page = page?;
         let last =
@@ -56,7 +57,10 @@ pub(crate) fn list_exposed(
 
     // Fill the rest of the page with deleted secrets.
     let page = state.all_deleted_secrets(deleted_cursor, limit - exposed.len(), |secret, record| {
-        list_exposed_versions(state, &record.secret, held, |value| state.deleted_value(secret, value)).map(non_empty)
+        list_exposed_versions(state, &record.secret.inline_versions, held, |entry| {
+            state.deleted_value(secret, entry.value_id)
+        })
+        .map(non_empty)
     });
     let page = page?;
     for (secret, record, versions) in page.items {
@@ -118,13 +122,13 @@ pub(crate) type HeldDomains = BTreeMap<KeyDomain, Option<UnixMillis>>;
 /// domain. `sealed` looks up a version's encrypted value.
 fn list_exposed_versions(
     state: &State,
-    record: &SecretRecord,
+    entries: &[VersionEntry],
     held: &HeldDomains,
-    sealed: impl Fn(ValueId) -> Result<Option<ValueRecord>, state::RecordError>,
+    sealed: impl Fn(&VersionEntry) -> Result<Option<ValueRecord>, state::RecordError>,
 ) -> Result<Vec<u64>, state::RecordError> {
     let mut versions = Vec::new();
-    for entry in &record.versions {
-        let Some(value) = sealed(entry.value_id)? else { continue };
+    for entry in entries {
+        let Some(value) = sealed(entry)? else { continue };
         if could_decrypt(held, &state.origin(value.secret, entry, &value.domain)?.domains) {
             versions.push(entry.version.get());
         }
@@ -153,9 +157,9 @@ pub(crate) fn count_exposed(
     let find_holders = |secret: SecretId, record: &SecretRecord| {
         let mut holders = BTreeSet::new();
         for version in list_in_use(state, runners, secret, record)? {
-            let Some(entry) = record.version(version) else { continue };
-            let Some(value) = state.value(secret, entry.value_id)? else { continue };
-            let sealed = state.origin(secret, entry, &value.domain)?.domains;
+            let Some(entry) = state.version(secret, record, version)? else { continue };
+            let Some(value) = state.value(secret, &entry)? else { continue };
+            let sealed = state.origin(secret, &entry, &value.domain)?.domains;
             holders.extend(revoked.iter().filter(|(_, held)| could_decrypt(held, &sealed)).map(|(node, _)| *node));
         }
         Ok(Some(holders).filter(|holders| !holders.is_empty()))

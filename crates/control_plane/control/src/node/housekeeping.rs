@@ -35,8 +35,8 @@ pub(crate) fn start_jobs(core: &Arc<Core>) {
     core.jobs.clone().watch(job("count_overdue"), move || count_overdue(&core));
 }
 
-/// Purges deleted stores and secrets, and versions above a lowered limit, step by step. The remaining work is recorded
-/// in the state, so it survives a restart.
+/// Purges deleted stores and secrets, and versions above a lowered limit, step by step. It also converts secrets to the
+/// form of level 12. The remaining work is recorded in the state, so it survives a restart.
 async fn purge_deleted(core: &Core) -> Result<(), ApiError> {
     while let Some(job) = core.consensus.local_state().next_job() {
         core.propose_own(CommandBody::Step { job }).await?;

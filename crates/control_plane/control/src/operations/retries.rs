@@ -209,7 +209,7 @@ impl Effect {
                 Evidence::Gone(match version {
                     0 => resolve::deleted(state, caller, &target).is_err_and(is_not_found),
                     version => match resolve::secret(state, caller, &target) {
-                        Ok(secret) => secret.record.version(Version::new(*version)).is_none(),
+                        Ok(secret) => state.version(secret.id, &secret.record, Version::new(*version))?.is_none(),
                         Err(error) => is_not_found(error),
                     },
                 })

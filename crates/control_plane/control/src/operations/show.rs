@@ -144,7 +144,9 @@ fn name_rollout_state(state: &State, id: SecretId, record: &SecretRecord) -> Res
         Some(rollout) if rollout.is_stuck(state.last_time()) => "stuck",
         Some(rollout) if rollout.is_paused => "paused",
         Some(_) => "running",
-        None if record.version(record.newest).is_some() && state.dropped(id, record.newest)?.is_some() => "dropped",
+        None if state.dropped(id, record.newest)?.is_some() && state.version(id, record, record.newest)?.is_some() => {
+            "dropped"
+        }
         None => "",
     })
 }
@@ -267,8 +269,9 @@ pub(crate) fn secret_at_version(
         return Ok(shown);
     }
 
-    let record = core.consensus.local_state().secret_even_deleting(store, id)?;
-    let entry = record.as_ref().and_then(|record| record.version(version));
+    let state = core.consensus.local_state();
+    let entry =
+        state.secret_even_deleting(store, id)?.map_or(Ok(None), |record| state.version(id, &record, version))?;
     let (tag, modified_ms) = entry.map_or((0, shown.modified_ms), |entry| (entry.value_id.tag(), entry.created.get()));
     Ok(v1::Secret { current_version: version.get(), tag, modified_ms, ..shown })
 }
@@ -322,8 +325,8 @@ impl RequestedSecret<'_> {
 pub(crate) fn versions(state: &State, id: SecretId, record: &SecretRecord) -> Result<Vec<v1::SecretVersion>, ApiError> {
     let authors = state.authors(id)?;
 
-    let mut shown = Vec::with_capacity(record.versions.len());
-    for entry in record.versions.iter().rev() {
+    let mut shown = Vec::with_capacity(record.count_versions());
+    for entry in state.versions(id, record)?.iter().rev() {
         shown.push(v1::SecretVersion {
             version: entry.version.get(),
             created_ms: entry.created.get(),

@@ -219,8 +219,8 @@ async fn data_key_is_replaced_at_usage_limit() {
 
     let mut uses = std::collections::BTreeMap::<_, u64>::new();
     for (secret, record) in state.secrets(id, None, 1000).unwrap().items {
-        for entry in record.versions {
-            *uses.entry(state.value(secret, entry.value_id).unwrap().unwrap().dek).or_default() += 1;
+        for entry in state.versions(secret, &record).unwrap() {
+            *uses.entry(state.value(secret, &entry).unwrap().unwrap().dek).or_default() += 1;
         }
     }
     assert!(uses.len() >= 4 && uses.values().all(|uses| *uses <= 3), "{uses:?}");

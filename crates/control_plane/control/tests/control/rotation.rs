@@ -78,7 +78,7 @@ async fn reseal_leaves_a_corrupt_value_unchanged() {
 
     let log = fixture.log().await;
     let (id, record) = log.state().secret_by_name(store, &"A".parse().unwrap()).unwrap().unwrap();
-    let good = log.state().value(id, record.versions[0].value_id).unwrap().unwrap();
+    let good = log.state().value(id, record.current_entry().unwrap()).unwrap().unwrap();
 
     // Corrupt a value by storing its ciphertext under another value id, so that it no longer decrypts.
     let sealed = SealedValue::from_bytes(good.sealed.as_bytes().to_vec()).unwrap();

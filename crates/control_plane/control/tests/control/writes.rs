@@ -241,7 +241,7 @@ async fn duplicate_is_independent_and_encrypted_separately() {
 
     let sealed = |name: &str, at: usize| {
         let (secret, record) = state.secret_by_name(id, &name.parse().unwrap()).unwrap().unwrap();
-        state.value(secret, record.versions[at].value_id).unwrap().unwrap().sealed
+        state.value(secret, &state.versions(secret, &record).unwrap()[at]).unwrap().unwrap().sealed
     };
     assert!(sealed("A", 1) != sealed("B", 0), "the ciphertext is not copied");
     log.close().await;

@@ -56,8 +56,8 @@ impl Log {
         ring.unlock_kek(&root, &domain, epoch.n, &Hash::from_bytes(epoch.commitment), &envelope.bytes).unwrap();
 
         let (id, record) = state.secret_by_name(store, &secret.parse().unwrap()).unwrap().unwrap();
-        let entry = record.versions.iter().find(|entry| entry.version == Version::new(version)).unwrap();
-        let value = state.value(id, entry.value_id).unwrap().unwrap();
+        let entry = state.version(id, &record, Version::new(version)).unwrap().unwrap();
+        let value = state.value(id, &entry).unwrap().unwrap();
         let dek = state.dek(record.account, value.dek).unwrap().unwrap();
         let wrap = dek.wrap(&domain).unwrap();
 

@@ -3,7 +3,9 @@
 use std::io;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use state::{BUCKETS, BucketSizes, ChainHead, Key, Keyspace, Layer, Propagated, ReadMode, bucket_hash, merge_entries};
+use state::{
+    BUCKETS, BucketSizes, Buckets, ChainHead, Key, Keyspace, Layer, Propagated, ReadMode, bucket_hash, merge_entries,
+};
 use table::{LARGE_VALUE_BYTES, Scratch, Sorter, Table};
 use types::{Hash, Position};
 use wire::internal as proto;
@@ -29,7 +31,7 @@ pub struct Cut {
 
 enum Records {
     /// A control node's state, which is already indexed by bucket.
-    InMemory(Box<Propagated>),
+    InMemory(Buckets),
     /// A copy of an edge's state. Each key has its bucket in front, big-endian.
     Sorted(Vec<Table>),
 }
@@ -52,11 +54,12 @@ impl Records {
     /// Returns the records by bucket with the hashes of the buckets, and adds their sizes to `bytes`.
     fn group(state: Propagated, scratch: Scratch, bytes: &mut [BucketBytes]) -> io::Result<(Self, Vec<Hash>)> {
         if !state.is_layered() {
-            for (key, content) in state.records() {
-                bytes[usize::from(content.bucket())].add(key, content.len());
+            let buckets = state.buckets();
+            for (bucket, bytes) in (0..).zip(bytes) {
+                buckets.records(bucket).for_each(|record| bytes.add(record.key(), record.len()));
             }
-            let hashes = state.bucket_hashes();
-            return Ok((Self::InMemory(Box::new(state)), hashes));
+            let hashes = buckets.hashes();
+            return Ok((Self::InMemory(buckets), hashes));
         }
 
         let mut sorter = Sorter::new(scratch);
@@ -80,9 +83,8 @@ impl Records {
         };
 
         match self {
-            Self::InMemory(state) => {
-                let mut records = state.bucket_records(bucket..bucket + 1);
-                records.try_for_each(|(key, content)| encode(key.as_bytes(), content.as_bytes()))
+            Self::InMemory(buckets) => {
+                buckets.records(bucket).try_for_each(|record| encode(record.key().as_bytes(), record.as_bytes()))
             }
             Self::Sorted(runs) => {
                 let prefix = bucket.to_be_bytes();

@@ -93,7 +93,7 @@ impl Buckets {
     }
 
     fn add<'a>(&mut self, state: &Propagated, added: impl Iterator<Item = &'a Key>) -> Hash {
-        let read = |key: &Key| Content::copied(key.clone(), &state.read_bytes(key).unwrap().unwrap());
+        let read = |key: &Key| Content::new(key.clone(), &state.read_bytes(key).unwrap().unwrap());
         for key in added {
             let bucket = usize::from(state::bucket_of(key));
             self.keys[bucket].insert(key.clone());

@@ -10,8 +10,8 @@ use types::LogIndex;
 
 use super::{Halt, Verdict, View};
 use crate::{
-    Feature, Keyspace, RecordError, ReplyBody, State, key,
-    record::{BackupInvalidationRecord, LastBackupRecord},
+    Feature, JobId, Keyspace, RecordError, ReplyBody, State, key,
+    record::{BackupInvalidationRecord, JobKind, LastBackupRecord},
 };
 
 /// Records that a backup was saved. Saves can finish out of order, so the backup with the highest log index counts as
@@ -48,9 +48,14 @@ fn has_removed_values(view: &View<'_>) -> Result<bool, Halt> {
         return Ok(false);
     }
 
-    // Every job removes values, though perhaps none in its first step.
-    let has_removed = has_deleted(Keyspace::Value) || has_deleted(Keyspace::DeletedValue) || has_put(Keyspace::Job);
+    let has_removed = has_deleted(Keyspace::Value) || has_deleted(Keyspace::DeletedValue) || starts_removal(view)?;
     Ok(has_removed && !has_promoted(view)?)
+}
+
+/// A job may remove no value in its first step.
+fn starts_removal(view: &View<'_>) -> Result<bool, Halt> {
+    let job = view.read(key::Job { job: JobId::new(view.index) })?;
+    Ok(job.is_some_and(|job| !matches!(job.kind, JobKind::SeparateVersions { .. })))
 }
 
 fn has_promoted(view: &View<'_>) -> Result<bool, Halt> {

@@ -13,13 +13,14 @@ mod overdrafts;
 
 use std::collections::BTreeMap;
 
-use types::{AccountId, SecretId, ValueId};
+use types::{AccountId, SecretId, Version};
 
 use self::growth::{Growth, find_owner};
 use super::{Halt, Verdict, View, reject};
 use crate::{
     CommandBody, Feature, Keyspace, Prefix, Reason, State, StorageUse, TypedKey, key,
     limits::{RESERVE_BYTES_MIN, RESERVE_DIVISOR, VERSIONS_MAX},
+    record::{SecretRecord, VersionEntry},
     state::{measure_record, measure_version},
     target::{Target, WorkerEffect},
 };
@@ -96,8 +97,13 @@ fn is_redeployment(body: &CommandBody, growth: &Growth) -> bool {
     }
 }
 
-fn measure_stored_version(state: &State, secret: SecretId, value: ValueId) -> Result<u64, Halt> {
-    state.stored(&TypedKey::Value { secret, value }.encode()).map_or(Ok(0), measure_version)
+/// Lists what each version of a secret counts towards its account's quota.
+fn measure_versions(state: &State, secret: SecretId, record: &SecretRecord) -> Result<Vec<(Version, u64)>, Halt> {
+    let measure = |entry: VersionEntry| {
+        let stored = state.stored(&TypedKey::Value { secret, slot: record.slot_of(&entry) }.encode());
+        Ok((entry.version, stored.map_or(Ok(0), measure_version)?))
+    };
+    state.versions(secret, record)?.into_iter().map(measure).collect()
 }
 
 #[derive(Default)]
@@ -140,10 +146,9 @@ fn measure_accounts(state: &State) -> Result<BTreeMap<AccountId, AccountSize>, H
         let Some(record) = state.secret_even_deleting(store, secret)? else { continue };
         let size = accounts.entry(record.account).or_default();
 
-        for entry in &record.versions {
-            let bytes = measure_stored_version(state, secret, entry.value_id)?;
+        for (version, bytes) in measure_versions(state, secret, &record)? {
             size.now += bytes;
-            if entry.version == record.current {
+            if version == record.current {
                 size.with_full_history += bytes * VERSIONS_MAX as u64;
             }
         }

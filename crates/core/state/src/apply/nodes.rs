@@ -394,5 +394,8 @@ pub(crate) fn migrate(view: &mut View<'_>, to: FeatureLevel) -> Verdict<()> {
     if to == Feature::Places.level() {
         super::places::place_existing_apps(view)?;
     }
+    if to == Feature::SeparateVersions.level() {
+        super::secrets::separation::start(view)?;
+    }
     Ok(())
 }

@@ -107,8 +107,11 @@ fn find_creation_in_secret(
     }
 
     // A version that has only made room for a newer one is not withdrawn.
-    let is_destroyed = after.has_changed(key::Destroyed { secret });
-    let gone = old.versions.iter().filter(|entry| is_destroyed && new.version(entry.version).is_none());
+    if !after.has_changed(key::Destroyed { secret }) {
+        return Ok(None);
+    }
+    let versions = before.list_versions(secret, &old)?;
+    let gone = versions.iter().filter(|entry| !after.has_version(secret, &new, entry.version));
     Ok(gone.map(|entry| entry.created).min())
 }
 

@@ -107,7 +107,7 @@ impl Propagated {
                 && let Some(record) = self.secret(store, secret)?
                 && let Some(entry) = record.current_entry()
             {
-                return Ok(self.value(secret, entry.value_id)?.map(|value| value.domain));
+                return Ok(self.value(secret, entry)?.map(|value| value.domain));
             }
         }
         Ok(None)

@@ -12,11 +12,13 @@ use types::{mutation, mutation::Mutation};
 
 use super::{Halt, Identity, Verdict, View, reject};
 use crate::{
-    Command, CommandBody, Feature, Keyspace, Modifier, Prefix, Reason, Rejection, RejectionKind, Reply, TypedKey, key,
+    Command, CommandBody, Feature, Modifier, Reason, Rejection, RejectionKind, Reply,
+    format::Stored,
+    key,
     limits::{REQUEST_AGE, REQUEST_BYTES_MAX, REQUESTS_EVICTED_MAX, REQUESTS_MAX, REQUESTS_SWEPT_MAX},
-    propagated::decode_content,
     properties::Retry,
     record::{OutcomeRecord, RequestAgeRecord, RequestExtras, RequestRecord, SecretOutcome, SecretSummary},
+    request_cache::{AddedRequest, CachedRequest},
     target::{Secrets, Target},
 };
 
@@ -30,7 +32,7 @@ pub(crate) fn recall_response(
     let Some(owner) = identity.owner() else { return Ok(None) };
     let Some(request) = command.request else { return Ok(None) };
 
-    let first = view.read(key::Request { owner, request: request.id })?;
+    let first = view.state.request(owner, request.id)?;
     match first.filter(|first| view.time < first.expires) {
         None => Ok(None),
         Some(first) if first.fingerprint == request.fingerprint => Ok(Some(first.result)),
@@ -59,15 +61,17 @@ pub(crate) fn remember_response(
     });
     let extras = RequestExtras { warnings };
     let record = RequestRecord { fingerprint: request.fingerprint, expires, result: result.clone(), extras };
-    view.put(key::Request { owner, request: request.id }, &record);
-    view.put(key::RequestAge { index: view.index }, &RequestAgeRecord { owner, request: request.id, expires });
 
-    if result.is_ok()
-        && view.supports(Feature::RequestOutcomes)?
-        && let Some(outcome) = read_outcome(view, &command.body)?
-    {
-        view.put(key::RequestOutcome { owner, request: request.id }, &outcome);
-    }
+    let has_outcome = result.is_ok() && view.supports(Feature::RequestOutcomes)?;
+    let outcome = if has_outcome { read_outcome(view, &command.body)? } else { None };
+    let earlier = view.state.requests.find(owner, request.id);
+    let age = RequestAgeRecord { owner, request: request.id, expires };
+    let entry = record.with_stored(|stored| match &outcome {
+        Some(outcome) => outcome.with_stored(|outcome| CachedRequest::new(view.index, age, stored, outcome)),
+        // The outcome of an expired request with the same id stays, because the hashes of stored logs cover it.
+        None => CachedRequest::new(view.index, age, stored, earlier.map_or(&[], |(_, entry)| entry.outcome_bytes())),
+    });
+    view.requests.added = Some(AddedRequest { entry, supersedes: earlier.map(|(number, _)| number) });
 
     if result.is_ok()
         && let Some(caller) = identity.operator()
@@ -130,37 +134,25 @@ fn read_outcome(view: &View<'_>, body: &CommandBody) -> Result<Option<OutcomeRec
 
 /// Removes a bounded number of cached requests: those that have expired, and the oldest if the cache is over its limit.
 pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
-    let ages = Prefix::keyspace(Keyspace::RequestAge);
     let mut totals = view.totals()?;
     let before = totals;
     let state = view.state;
 
-    let mut excess_bytes = state.request_bytes().saturating_sub(REQUEST_BYTES_MAX);
+    let mut excess_bytes = state.requests.size().bytes.saturating_sub(REQUEST_BYTES_MAX);
     if excess_bytes > 0 && !state.supports(Feature::ByteLimits)? {
         excess_bytes = 0;
     }
 
-    for (swept, (key, content)) in state.scan_control(&ages).take(REQUESTS_EVICTED_MAX).enumerate() {
-        let age: RequestAgeRecord = decode_content(key, content)?;
+    for (swept, CachedRequest { age, .. }) in state.requests.iter().take(REQUESTS_EVICTED_MAX).enumerate() {
         let is_due = swept < REQUESTS_SWEPT_MAX && (age.expires <= view.time || totals.requests > REQUESTS_MAX);
         if !is_due && excess_bytes == 0 {
             break;
         }
         if excess_bytes > 0 {
-            excess_bytes = excess_bytes.saturating_sub(measure_request(view, &age));
+            excess_bytes = excess_bytes.saturating_sub(measure_request(view, age));
         }
 
-        let Ok(age_key) = key.decode() else {
-            return Err(Halt::Broken { what: "a request age record has an invalid key" });
-        };
-        view.delete(age_key);
-        let request = key::Request { owner: age.owner, request: age.request };
-        // Delete the request only if its expiry matches this index entry. Otherwise a newer request has reused the id,
-        // and must be kept.
-        if view.read(request.clone())?.is_some_and(|record| record.expires == age.expires) {
-            view.delete(request);
-            view.delete(key::RequestOutcome { owner: age.owner, request: age.request });
-        }
+        view.requests.evicted += 1;
         totals.requests = totals.requests.saturating_sub(1);
     }
 
@@ -170,9 +162,10 @@ pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Returns the size of a cached request's response.
+/// Returns the size of the newest response to a request with this id.
 fn measure_request(view: &View<'_>, age: &RequestAgeRecord) -> u64 {
-    let RequestAgeRecord { owner, request, .. } = *age;
-    let keys = [TypedKey::Request { owner, request }.encode(), TypedKey::RequestOutcome { owner, request }.encode()];
-    keys.iter().filter_map(|key| Some((key.as_bytes().len() + view.stored(key)?.len()) as u64)).sum()
+    let added =
+        view.requests.added.as_ref().map(|added| &added.entry).filter(|entry| entry.is_for(age.owner, age.request));
+    let newest = added.or_else(|| Some(view.state.requests.find(age.owner, age.request)?.1));
+    newest.map_or(0, |entry| entry.measure_response().bytes)
 }

@@ -418,7 +418,7 @@ impl Group {
             for (&secret, version) in self.record.secrets.iter().zip(user.versions.drain(..)) {
                 let at = SecretRef { secret, ..self.first };
                 view.delete(key::Dropped { secret, version });
-                if find_secret(view, at)?.version(version).is_some() {
+                if view.has_version(secret, &find_secret(view, at)?, version) {
                     deleted::destroy_secret_or_version(view, at, Some(version))?;
                 }
             }

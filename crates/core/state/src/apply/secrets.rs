@@ -13,6 +13,7 @@ pub(super) mod preconditions;
 pub(super) mod readers;
 pub(super) mod reminders;
 mod secret_ref;
+pub(super) mod separation;
 pub(super) mod store_write;
 pub(super) mod stores;
 pub(super) mod trash;
@@ -37,8 +38,8 @@ use super::{
     rollouts::{self, dropped, provisional},
 };
 use crate::{
-    Feature, List, Modifier, NewDek, NewSecret, NewValue, PointerMove, Reason, Reminder, ReplyBody, SealedInput,
-    SecretEdit, Stage, key,
+    Feature, List, Modifier, NewDek, NewSecret, NewValue, PointerMove, Prefix, Reason, Reminder, ReplyBody,
+    SealedInput, SecretEdit, Stage, key,
     limits::ITEMS_MAX,
     record::{RolloutEnd, RolloutPlan, SecretExtras, SecretRecord, ValueRecord, VersionEntry},
 };
@@ -122,7 +123,6 @@ pub(crate) fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, it
         return reject(Reason::SecretIdTaken { secret: item.id });
     }
 
-    store_value(view, at, &item.value)?;
     let version = raise_version(view, item.id, Version::new(1));
     let mut record = SecretRecord {
         account,
@@ -132,7 +132,7 @@ pub(crate) fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, it
         comment: item.comment.clone(),
         created: view.time,
         modified: view.time,
-        versions: vec![VersionEntry { version, value_id: item.value.value_id, created: view.time }],
+        inline_versions: Vec::with_capacity(1),
         newest: version,
         current: version,
         previous: None,
@@ -140,7 +140,9 @@ pub(crate) fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, it
         deleting: false,
         extras: SecretExtras::default(),
     };
+    choose_form(view, at.secret, &mut record)?;
 
+    add_version(view, at, &mut record, version, &item.value)?;
     view.put_secret(at.secret, &mut record)?;
     view.put(by_name, &item.id);
     variables::mark_if_declared(view, item);
@@ -159,8 +161,47 @@ fn raise_version(view: &View<'_>, secret: SecretId, next: Version) -> Version {
     requested.map_or(next, |number| next.max(Version::new(u64::from(*number))))
 }
 
-/// Stores a sealed value, if its data key is accepted and its id is new.
-fn store_value(view: &mut View<'_>, at: SecretRef, value: &SealedInput) -> Verdict<()> {
+/// Gives a new or undeleted secret separate versions, if the feature level has them. No value is stored yet.
+fn choose_form(view: &View<'_>, secret: SecretId, record: &mut SecretRecord) -> Verdict<()> {
+    if !view.supports(Feature::SeparateVersions)? {
+        return Ok(());
+    }
+
+    // The keys of values name no store, so a secret with this id in another store would share them.
+    if view.scan_propagated(&Prefix::values(secret)).next().is_some() {
+        return reject(Reason::SecretIdTaken { secret });
+    }
+    record.extras.version_count = Some(record.inline_versions.len() as u32);
+    Ok(())
+}
+
+fn add_version(
+    view: &mut View<'_>,
+    at: SecretRef,
+    record: &mut SecretRecord,
+    version: Version,
+    value: &SealedInput,
+) -> Verdict<()> {
+    let entry = VersionEntry { version, value_id: value.value_id, created: view.time };
+    store_value(view, at, record, &entry, value)?;
+
+    record.newest = version;
+    record.inline_versions.push(entry);
+    if let Some(count) = &mut record.extras.version_count {
+        *count += 1;
+    }
+    Ok(())
+}
+
+/// Stores a sealed value, if its data key is accepted and its id is new. Of separate versions, only the inline
+/// ones are compared.
+fn store_value(
+    view: &mut View<'_>,
+    at: SecretRef,
+    record: &SecretRecord,
+    entry: &VersionEntry,
+    value: &SealedInput,
+) -> Verdict<()> {
     let max = view.state.quota(at.account)?.value_bytes as usize;
     let length = value.sealed.plaintext_len();
     if length > max {
@@ -168,14 +209,17 @@ fn store_value(view: &mut View<'_>, at: SecretRef, value: &SealedInput) -> Verdi
     }
 
     deks::count_use(view, at.account, at.store, value)?;
-    let key = key::Value { secret: at.secret, value: value.value_id };
-    if view.has(key.clone()) {
+    let slot = record.slot_of(entry);
+    let is_inline = record.inline_versions.iter().any(|other| other.value_id == value.value_id);
+    if is_inline || (!record.has_separate_versions() && view.has(key::Value { secret: at.secret, slot })) {
         return reject(Reason::ValueIdTaken { value: value.value_id });
     }
 
-    let record =
-        ValueRecord { secret: at.secret, dek: value.dek, domain: value.domain.clone(), sealed: value.sealed.clone() };
-    view.put(key, &record);
+    let SealedInput { dek, domain, sealed, .. } = value.clone();
+    view.put(
+        key::Value { secret: at.secret, slot },
+        &ValueRecord { secret: at.secret, dek, domain, sealed, extras: entry.extras_in(slot) },
+    );
     Ok(())
 }
 
@@ -433,13 +477,11 @@ pub(crate) fn set_value(
 
     edits::apply_edits(view, at, &mut record, edits)?;
     record.modified = view.time;
-    store_value(view, at, value)?;
 
     // Append the version, and make it the current version or the candidate.
     let next = record.newest.next().ok_or(Halt::Broken { what: "a version number overflowed" })?;
     let version = raise_version(view, at.secret, next);
-    record.newest = version;
-    record.versions.push(VersionEntry { version, value_id: value.value_id, created: view.time });
+    add_version(view, at, &mut record, version, value)?;
 
     let never_current = record.is_provisional().then_some(record.current);
     match stage {
@@ -529,7 +571,7 @@ pub(crate) fn move_pointer(
 
     match to {
         PointerMove::Rollback { to } => {
-            if record.version(to).is_none() {
+            if !view.has_version(at.secret, &record, to) {
                 return reject(Reason::NoVersion { secret: record.name.clone(), version: to });
             }
             view.delete(key::Dropped { secret: at.secret, version: to });
@@ -582,14 +624,16 @@ pub(crate) fn reseal(
     value: &SealedInput,
 ) -> Verdict<ReplyBody> {
     let mut record = find_secret(view, at)?;
-    let Some(entry) = record.versions.iter_mut().find(|entry| entry.version == version && entry.value_id == replaces)
-    else {
+    let Some(old) = view.version(at.secret, &record, version)?.filter(|entry| entry.value_id == replaces) else {
         return reject(Reason::ResealedVersionGone { version, secret: record.name });
     };
 
-    entry.value_id = value.value_id;
-    store_value(view, at, value)?;
-    view.delete(key::Value { secret: at.secret, value: replaces });
+    let new = VersionEntry { value_id: value.value_id, ..old };
+    view.delete(key::Value { secret: at.secret, slot: record.slot_of(&old) });
+    store_value(view, at, &record, &new, value)?;
+    if let Some(inline) = record.inline_versions.iter_mut().find(|entry| **entry == old) {
+        *inline = new;
+    }
     view.put_secret(at.secret, &mut record)?;
     Ok(ReplyBody::ValueResealed { version })
 }

@@ -24,7 +24,8 @@ use crate::{
     format::Stored,
     key::{self, RecordKey},
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX},
-    record::{SecretRecord, TimeResetRecord},
+    propagated::{decode_content, decode_value},
+    record::{SecretRecord, TimeResetRecord, ValueRecord},
 };
 
 /// The bit offset of the reset count in a command's timestamp. The lower 48 bits hold milliseconds, which last until
@@ -199,6 +200,8 @@ fn correct_records(view: &mut View<'_>, reset: TimeResetRecord) -> Verdict<Reply
         .edit::<key::Origin>(Keyspace::Origin, |record| fix.clamp(record.domains.iter_mut().map(|(_, since)| since)))?;
     batch.edit::<key::History>(Keyspace::History, |record| fix.clamp([&mut record.time]))?;
     batch.edit::<key::Deleted>(Keyspace::Deleted, |record| fix.clamp_secret(&mut record.secret))?;
+    // A secret's record copies times from its values, so those are corrected first.
+    batch.correct_values(fix)?;
     batch.edit::<key::Secret>(Keyspace::Secret, |record| fix.clamp_secret(record))?;
 
     let is_complete = !batch.is_full();
@@ -223,7 +226,7 @@ impl Correction {
     }
 
     fn clamp_secret(self, secret: &mut SecretRecord) {
-        self.clamp(secret.versions.iter_mut().map(|version| &mut version.created));
+        self.clamp(secret.inline_versions.iter_mut().map(|version| &mut version.created));
         self.clamp([&mut secret.created, &mut secret.modified]);
     }
 
@@ -277,6 +280,25 @@ impl Batch<'_, '_> {
             fix.clamp([created]);
             Ok(())
         })
+    }
+
+    /// Decodes only the values that need a correction, because they make up most of the state.
+    fn correct_values(&mut self, fix: Correction) -> Result<(), Halt> {
+        for (key, content) in self.view.state.scan(&Prefix::keyspace(Keyspace::Value)) {
+            if self.is_full() {
+                break;
+            }
+            if decode_value(key, content.as_bytes())?.details.is_none_or(|details| details.created <= fix.now) {
+                continue;
+            }
+
+            let mut record: ValueRecord = decode_content(key, content)?;
+            fix.clamp(record.extras.details.as_mut().map(|details| &mut details.created));
+            self.view.put_stored(key, Some(&record.to_stored()));
+            self.records += 1;
+            self.bytes += content.len();
+        }
+        Ok(())
     }
 
     fn edit<K: RecordKey>(&mut self, space: Keyspace, change: impl Fn(&mut K::Record)) -> Result<(), Halt> {

@@ -1,5 +1,7 @@
 //! The state as a handler sees it: the state before the command, overlaid with the handler's own writes.
 
+mod versions;
+
 use std::{
     cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
@@ -20,11 +22,13 @@ use crate::{
     format::Stored,
     key::{self, RecordKey},
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, RECORD_BYTES_MAX},
+    map::KeyspaceSet,
     propagated::{decode, decode_summary},
     record::{
         AccountRecord, AuthorityRecord, BindingTarget, ChangeStamp, NodeRecord, RolloutEvent, SecretRecord,
         SecretSummary, SettingsRecord, StoreRecord, TotalsRecord, UsageRecord,
     },
+    request_cache::RequestChanges,
 };
 
 /// A write that is not committed yet.
@@ -71,11 +75,15 @@ pub(crate) struct View<'a> {
     pub(crate) rollout_events: Vec<RolloutEvent>,
     /// Effects for the audit entry that the written records do not show.
     pub(crate) other_effects: Vec<AuditChange>,
+    /// The changes to the cache of requests, which is not in the overlay.
+    pub(crate) requests: RequestChanges,
     pub(crate) modifiers: &'a [Modifier],
     pub(crate) author: Option<&'a PrincipalName>,
     /// The highest feature level among the optional fields that were written.
     pub(crate) level_of_fields: Option<FeatureLevel>,
     overlay: BTreeMap<Key, Pending<'a>>,
+    /// The keyspaces in which `overlay` may have records.
+    written: KeyspaceSet,
     is_preview: bool,
     /// Decoded once for all the rules that follow a handler, and dropped when a secret is written.
     written_secrets: OnceCell<Vec<WrittenSecretRecord>>,
@@ -89,10 +97,12 @@ impl<'a> View<'a> {
             time,
             rollout_events: Vec::new(),
             other_effects: Vec::new(),
+            requests: RequestChanges { added: None, evicted: 0 },
             modifiers: &[],
             author: None,
             level_of_fields: None,
             overlay: BTreeMap::new(),
+            written: KeyspaceSet::EMPTY,
             is_preview: false,
             written_secrets: OnceCell::new(),
         }
@@ -105,6 +115,9 @@ impl<'a> View<'a> {
     }
 
     pub(crate) fn read<K: RecordKey>(&self, key: K) -> Result<Option<K::Record>, Halt> {
+        if self.is_empty(K::KEYSPACE) {
+            return Ok(None);
+        }
         let key = key.encode();
         Ok(self.stored(&key).map(|bytes| decode(&key, bytes)).transpose()?)
     }
@@ -118,11 +131,27 @@ impl<'a> View<'a> {
     }
 
     pub(crate) fn has(&self, key: impl Into<TypedKey>) -> bool {
-        self.stored(&key.into().encode()).is_some()
+        let key = key.into();
+        !self.is_empty(key.keyspace()) && self.stored(&key.encode()).is_some()
+    }
+
+    /// Most keyspaces are for features that a cluster may not use.
+    #[inline]
+    fn is_empty(&self, keyspace: Keyspace) -> bool {
+        !self.has_written(keyspace) && !self.state.has_records_in(keyspace)
+    }
+
+    #[inline]
+    const fn has_written(&self, keyspace: Keyspace) -> bool {
+        self.written.contains(keyspace.number())
+    }
+
+    fn find_pending(&self, key: &Key) -> Option<(&Key, &Pending<'a>)> {
+        key.keyspace().is_none_or(|keyspace| self.has_written(keyspace)).then(|| self.overlay.get_key_value(key))?
     }
 
     pub(crate) fn stored(&self, key: &Key) -> Option<&[u8]> {
-        self.overlay.get(key).map_or_else(|| self.state.stored(key), Pending::after)
+        self.find_pending(key).map_or_else(|| self.state.stored(key), |(_, write)| write.after())
     }
 
     pub(crate) fn put<K: RecordKey>(&mut self, key: K, record: &K::Record) {
@@ -130,17 +159,20 @@ impl<'a> View<'a> {
             self.level_of_fields = self.level_of_fields.max(fields.level());
         }
         let key = key.encode();
-        self.write(key.clone(), Some(record.with_stored(|bytes| Content::unhashed(key, bytes))));
+        self.write(key.clone(), Some(record.with_stored(|bytes| Content::new(key, bytes))));
     }
 
     /// Writes stored bytes, whatever their type. `None` deletes the record.
     pub(crate) fn put_stored(&mut self, key: &Key, bytes: Option<&[u8]>) {
-        self.write(key.clone(), bytes.map(|bytes| Content::unhashed(key.clone(), bytes)));
+        self.write(key.clone(), bytes.map(|bytes| Content::new(key.clone(), bytes)));
     }
 
     fn write(&mut self, key: Key, after: Option<Content>) {
         if key.keyspace() == Some(Keyspace::Secret) {
             self.written_secrets.take();
+        }
+        if let Some(keyspace) = key.keyspace() {
+            self.written.insert(keyspace.number());
         }
         if self.is_preview && after.is_none() && self.state.stored(&key).is_none() {
             self.overlay.remove(&key);
@@ -156,6 +188,7 @@ impl<'a> View<'a> {
     /// Writes a secret's record, which gives the secret a new etag.
     pub(crate) fn put_secret(&mut self, secret: SecretId, record: &mut SecretRecord) -> Result<(), Halt> {
         record.extras.changed = self.make_stamp()?;
+        self.update_inline_versions(secret, record)?;
         self.put(key::Secret { store: record.store, secret }, record);
         Ok(())
     }
@@ -168,8 +201,9 @@ impl<'a> View<'a> {
 
     /// Whether this command has created, changed or deleted the record.
     pub(crate) fn has_changed(&self, key: impl Into<TypedKey>) -> bool {
-        let key = key.into().encode();
-        self.overlay.get_key_value(&key).is_some_and(|write| self.compare(write).is_changed())
+        let key = key.into();
+        self.has_written(key.keyspace())
+            && self.overlay.get_key_value(&key.encode()).is_some_and(|write| self.compare(write).is_changed())
     }
 
     /// Changes a record, which starts from its default if it does not exist yet.
@@ -187,7 +221,7 @@ impl<'a> View<'a> {
     /// Stores a record under a second key.
     pub(crate) fn copy_record<K: RecordKey>(&mut self, from: K, to: impl RecordKey<Record = K::Record>) {
         let to = to.encode();
-        self.write(to.clone(), self.stored(&from.encode()).map(|bytes| Content::unhashed(to, bytes)));
+        self.write(to.clone(), self.stored(&from.encode()).map(|bytes| Content::new(to, bytes)));
     }
 
     /// Gives a record another key, if it exists.
@@ -214,6 +248,9 @@ impl<'a> View<'a> {
 
     /// The keys in `keyspaces` whose records this command has created, changed or deleted so far, in key order.
     pub(crate) fn list_changed_keys(&self, keyspaces: &[Keyspace]) -> Vec<Key> {
+        if !keyspaces.iter().any(|keyspace| self.has_written(*keyspace)) {
+            return Vec::new();
+        }
         let wanted = self.overlay.iter().filter(|(key, _)| key.keyspace().is_some_and(|own| keyspaces.contains(&own)));
         wanted
             .map(|write| self.compare(write))
@@ -236,7 +273,9 @@ impl<'a> View<'a> {
     fn list_pending(&self, keyspace: Keyspace) -> impl Iterator<Item = (&Key, &Pending<'a>)> {
         let start = (Bound::Included(&[keyspace.number()][..]), Bound::Unbounded);
         let is_inside = move |(key, _): &(&Key, _)| key.as_bytes().first() == Some(&keyspace.number());
-        self.overlay.range::<[u8], _>(start).take_while(is_inside)
+        let pending =
+            if self.has_written(keyspace) { self.overlay.range::<[u8], _>(start) } else { Default::default() };
+        pending.take_while(is_inside)
     }
 
     /// The secrets whose records this command has written so far, in key order.
@@ -298,7 +337,10 @@ impl<'a> View<'a> {
 
     /// Whether `feature` is enabled, taking this command's own writes into account.
     pub(crate) fn supports(&self, feature: Feature) -> Result<bool, Halt> {
-        Ok(self.read(key::Settings)?.is_some_and(|settings| settings.supports(feature)))
+        match self.state.level {
+            Some(level) if !self.has_written(Keyspace::Settings) => Ok(feature.is_enabled_at(level)),
+            _ => Ok(self.read(key::Settings)?.is_some_and(|settings| settings.supports(feature))),
+        }
     }
 
     pub(crate) fn account(&self, account: AccountId) -> Verdict<AccountRecord> {

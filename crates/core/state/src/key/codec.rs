@@ -10,6 +10,7 @@ use types::{
 
 use super::{
     BoundTo, EnvelopeHolder, JobId, Key, KeyError, Keyspace, ReminderKind, Repr, RequestOwner, SHORT_MAX, TypedKey,
+    ValueSlot,
 };
 use crate::{MemberRef, RuleRef};
 
@@ -265,6 +266,21 @@ impl Part for BoundTo {
             (1, store) => Some(Self::Store(StoreId::from_bytes(store))),
             _ => None,
         }
+    }
+}
+
+/// It must be the last part of its key.
+impl Part for ValueSlot {
+    #[inline]
+    fn write(&self, key: Writer) -> Writer {
+        match self {
+            Self::Version(version) => key.part(version),
+            Self::Id(id) => key.part(id),
+        }
+    }
+
+    fn read(key: &mut Reader<'_>) -> Option<Self> {
+        if key.rest.len() == size_of::<Version>() { key.next().map(Self::Version) } else { key.next().map(Self::Id) }
     }
 }
 

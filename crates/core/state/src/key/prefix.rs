@@ -53,6 +53,10 @@ impl Prefix {
         Self(Writer::new(Keyspace::Secret).part(&store).end_prefix())
     }
 
+    pub(crate) fn values(secret: SecretId) -> Self {
+        Self(Writer::new(Keyspace::Value).part(&secret).end_prefix())
+    }
+
     /// All secrets of a store, by name.
     pub fn secret_names(store: StoreId) -> Self {
         Self(Writer::new(Keyspace::SecretName).part(&store).end_prefix())

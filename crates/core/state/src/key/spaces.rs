@@ -11,7 +11,7 @@ use types::{
 };
 
 use super::{
-    BoundTo, EnvelopeHolder, JobId, Key, KeyError, ReminderKind, RequestOwner,
+    BoundTo, EnvelopeHolder, JobId, Key, KeyError, ReminderKind, RequestOwner, ValueSlot,
     codec::{Reader, Writer},
 };
 use crate::{FormatError, MemberRef, RuleRef, format::Stored, limits, record};
@@ -20,12 +20,12 @@ use crate::{FormatError, MemberRef, RuleRef, format::Stored, limits, record};
 pub(crate) trait RecordKey: Into<TypedKey> + Clone {
     type Record: Stored;
 
+    const KEYSPACE: Keyspace;
+
     /// Returns `None` for a key of another keyspace.
     fn from_typed(key: TypedKey) -> Option<Self>;
 
-    fn encode(self) -> Key {
-        self.into().encode()
-    }
+    fn encode(self) -> Key;
 }
 
 macro_rules! keyspaces {
@@ -46,6 +46,14 @@ macro_rules! keyspaces {
         impl Keyspace {
             /// All keyspaces, in the order of their numbers.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
+
+            #[inline]
+            pub const fn from_number(number: u8) -> Option<Self> {
+                match number {
+                    $($number => Some(Self::$name),)*
+                    _ => None,
+                }
+            }
 
             /// Checks that stored bytes are a record of this keyspace.
             pub fn check_record(self, bytes: &[u8]) -> Result<(), FormatError> {
@@ -89,6 +97,12 @@ macro_rules! keyspaces {
 
             impl RecordKey for $name {
                 type Record = $record;
+
+                const KEYSPACE: Keyspace = Keyspace::$name;
+
+                fn encode(self) -> Key {
+                    Writer::new(Keyspace::$name) $($(.part(&self.$part))*)? .end()
+                }
 
                 fn from_typed(key: TypedKey) -> Option<Self> {
                     let TypedKey::$name $({ $($part),* })? = key else { return None };
@@ -135,8 +149,8 @@ keyspaces! {
     0x09 => Secret { store: StoreId, secret: SecretId }: record::SecretRecord,
     /// Secret ids by name.
     0x0a => SecretName { store: StoreId, name: types::SecretName }: SecretId,
-    /// Sealed values.
-    0x0b => Value { secret: SecretId, value: ValueId }: record::ValueRecord,
+    /// The versions of secrets, each with its sealed value.
+    0x0b => Value { secret: SecretId, slot: ValueSlot }: record::ValueRecord,
     0x0c => Consumer { consumer: ConsumerRef }: record::ConsumerRecord,
     /// Consumer tokens by hash.
     0x0d => ConsumerToken { hash: [u8; 32] }: record::ConsumerTokenRecord,
@@ -428,10 +442,6 @@ keyspaces! {
 impl Keyspace {
     pub const fn number(self) -> u8 {
         self as u8
-    }
-
-    pub fn from_number(number: u8) -> Option<Self> {
-        Self::ALL.iter().copied().find(|keyspace| keyspace.number() == number)
     }
 
     /// The keyspaces that grow with the number of secrets, in order. An edge reads them from disk.

@@ -3,20 +3,56 @@
 //! Most reads of a command ask for a setting, or find that a secret has no rollout, reminder or the like. In a tree of
 //! their own, they touch a few cache lines, instead of a path through all records.
 
-use std::sync::{Arc, LazyLock};
+use std::{
+    iter,
+    sync::{Arc, LazyLock},
+};
 
-use super::{Records, diff};
+use super::{Difference, Records, diff};
 use crate::{Content, Key};
 
 /// Keys and contents, sorted by key. A clone shares all trees with the original.
 #[derive(Clone, Default)]
 pub(crate) struct Keyspaces {
-    /// The bit of a keyspace is set if it has a tree.
-    present: [u128; 2],
+    /// The keyspaces that have a tree.
+    present: KeyspaceSet,
     /// In order of keyspace.
     trees: Arc<Vec<Records>>,
     len: usize,
     bytes: u64,
+}
+
+/// A set of the numbers of keyspaces.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct KeyspaceSet([u64; 4]);
+
+impl KeyspaceSet {
+    pub(crate) const EMPTY: Self = Self([0; 4]);
+
+    #[inline]
+    pub(crate) const fn contains(&self, keyspace: u8) -> bool {
+        self.0[keyspace as usize / 64] & 1 << (keyspace % 64) != 0
+    }
+
+    pub(crate) const fn insert(&mut self, keyspace: u8) {
+        self.0[keyspace as usize / 64] |= 1 << (keyspace % 64);
+    }
+
+    /// Lists the keyspaces that are in either set, in order.
+    fn union(self, other: Self) -> impl Iterator<Item = u8> {
+        (0..4).flat_map(move |word| {
+            let without_lowest = |bits: &u64| Some(bits & bits.wrapping_sub(1));
+            let rests = iter::successors(Some(self.0[word] | other.0[word]), without_lowest);
+            rests.take_while(|bits| *bits != 0).map(move |bits| word as u8 * 64 + bits.trailing_zeros() as u8)
+        })
+    }
+
+    #[inline]
+    fn count_below(&self, keyspace: u8) -> usize {
+        let word = usize::from(keyspace / 64);
+        let lower_words: u32 = self.0[..word].iter().map(|bits| bits.count_ones()).sum();
+        (lower_words + (self.0[word] & ((1 << (keyspace % 64)) - 1)).count_ones()) as usize
+    }
 }
 
 fn find_keyspace(key: &[u8]) -> u8 {
@@ -40,10 +76,8 @@ impl Keyspaces {
     /// Returns the index of a keyspace's tree, or `Err` with its insertion point.
     #[inline]
     fn find_tree(&self, keyspace: u8) -> Result<usize, usize> {
-        let half = self.present[usize::from(keyspace >> 7)];
-        let bit = 1 << (keyspace & 0x7f);
-        let below = (half & (bit - 1)).count_ones() + if keyspace < 0x80 { 0 } else { self.present[0].count_ones() };
-        if half & bit == 0 { Err(below as usize) } else { Ok(below as usize) }
+        let below = self.present.count_below(keyspace);
+        if self.present.contains(keyspace) { Ok(below) } else { Err(below) }
     }
 
     /// The tree in which a key, or the keys with a prefix, would be. The prefix must not be empty.
@@ -53,11 +87,16 @@ impl Keyspaces {
         self.find_tree(find_keyspace(key)).map_or_else(|_| &*EMPTY, |index| &self.trees[index])
     }
 
+    #[inline]
+    pub(crate) fn has_records_in(&self, keyspace: u8) -> bool {
+        self.present.contains(keyspace) && self.tree_for(&[keyspace]).len() > 0
+    }
+
     fn change<T>(&mut self, keyspace: u8, change: impl FnOnce(&mut Records) -> T) -> T {
         let found = self.find_tree(keyspace);
         let trees = Arc::make_mut(&mut self.trees);
         let index = found.unwrap_or_else(|index| {
-            self.present[usize::from(keyspace >> 7)] |= 1 << (keyspace & 0x7f);
+            self.present.insert(keyspace);
             trees.insert(index, Records::default());
             index
         });
@@ -102,15 +141,26 @@ impl Keyspaces {
 
     /// Lists the keys whose records differ between the maps. It skips the nodes that they share, so the cost follows
     /// the changes. Returns `None` instead of opening more than `nodes_max` nodes.
-    pub(crate) fn list_differences(&self, other: &Self, mut nodes_max: usize) -> Option<Vec<Key>> {
+    pub(crate) fn list_differences(&self, other: &Self, nodes_max: usize) -> Option<Vec<Key>> {
         let mut keys = Vec::new();
-        for keyspace in 0..=u8::MAX {
+        self.visit_differences(other, nodes_max, &mut |difference| keys.push(difference.key().clone()))?;
+        Some(keys)
+    }
+
+    /// Like [`Keyspaces::list_differences`], but with the records.
+    pub(crate) fn visit_differences<'a>(
+        &'a self,
+        other: &'a Self,
+        mut nodes_max: usize,
+        visit: &mut dyn FnMut(Difference<'a>),
+    ) -> Option<()> {
+        for keyspace in self.present.union(other.present) {
             let [own, other] = [self, other].map(|map| &map.tree_for(&[keyspace]).root);
             if !Arc::ptr_eq(own, other) {
-                keys.append(&mut diff::list_differences(own, other, &mut nodes_max)?);
+                diff::visit_differences(own, other, &mut nodes_max, visit)?;
             }
         }
-        Some(keys)
+        Some(())
     }
 }
 
@@ -138,7 +188,7 @@ mod tests {
 
             for (step, (key, is_put)) in steps.iter().enumerate() {
                 if *is_put {
-                    map.insert(Content::copied(key.clone(), &step.to_be_bytes()));
+                    map.insert(Content::new(key.clone(), &step.to_be_bytes()));
                     model.insert(key.clone(), step.to_be_bytes());
                 } else {
                     prop_assert_eq!(map.remove(key).is_some(), model.remove(key).is_some());

@@ -8,15 +8,12 @@
 //! 23 KiB with a million. But all bucket hashes are sent before a snapshot: 128 KiB now, and 2 MiB with 65,536 buckets.
 //! The count is part of the signed format.
 //!
-//! Each bucket is a small copy-on-write map that shares its records with the main map.
-//!
-//! **Concurrency**: Most records are hashed when they change. Buckets and nodes are hashed lazily, because only the
-//! root at the end of a batch is signed or compared. Their hashes are cached and shared by all clones.
+//! A change does not touch the tree. When a root is needed, the tree catches up with the records ([`LazyBuckets`]), which
+//! for many writes at once is much cheaper. A node without edges needs a root only for backups and snapshots.
 
 use std::{
     array, mem,
-    ops::Range,
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
 };
 
 use bytes::Bytes;
@@ -25,18 +22,20 @@ use types::Hash;
 use crate::{
     Content, Key,
     digest::{ListHasher, bucket_of, hash_list, leaf},
-    map::Records,
+    map::{Difference, Keyspaces},
     parallel,
 };
 
 /// The number of buckets. The state root depends on it, so it can never change.
 pub const BUCKETS: u16 = 4096;
+/// The number of keys that a thread hashes at a time.
+const HASH_BATCH_SIZE: usize = 1024;
 const FANOUT: usize = 16;
 const BUCKET_LABEL: &str = "cinnabar bucket v1";
 
 /// The hash of a bucket with these records, which must be sorted by key.
 pub fn bucket_hash<'a>(records: impl IntoIterator<Item = &'a Content>) -> Hash {
-    let leaves: Vec<Hash> = records.into_iter().map(Content::leaf).collect();
+    let leaves: Vec<Hash> = records.into_iter().map(hash_record).collect();
     hash_of_leaves(leaves.len(), leaves)
 }
 
@@ -89,6 +88,10 @@ impl BucketSizes {
     }
 }
 
+fn hash_record(record: &Content) -> Hash {
+    leaf(record.key(), record.as_bytes())
+}
+
 fn hash_of_leaves(count: usize, leaves: impl IntoIterator<Item = Hash>) -> Hash {
     hash_list(BUCKET_LABEL, &[&(count as u32).to_be_bytes()], leaves)
 }
@@ -102,9 +105,43 @@ trait Subtree: Clone {
     fn compute_hash(&self) -> Hash;
 }
 
-impl Subtree for Records {
+/// Records with their hashes, sorted by key.
+#[derive(Clone, Default)]
+struct Bucket(Vec<(Content, Hash)>);
+
+impl Bucket {
+    fn find(&self, key: &Key) -> Result<usize, usize> {
+        self.0.binary_search_by(|(record, _)| record.key().cmp(key))
+    }
+
+    /// Finds a record by its address, which is quicker than comparing keys.
+    fn find_stored(&self, stored: &Content) -> Option<usize> {
+        self.0.iter().position(|(record, _)| record.is_same(stored)).or_else(|| self.find(stored.key()).ok())
+    }
+
+    fn apply(&mut self, difference: &Difference<'_>) {
+        match *difference {
+            Difference::OnlyOwn(old) => drop(self.find_stored(old).map(|index| self.0.remove(index))),
+            Difference::Changed { own, other } => {
+                if let Some(index) = self.find_stored(own) {
+                    self.0[index] = (other.clone(), hash_record(other));
+                }
+            }
+            Difference::OnlyOther(new) => {
+                // Doubling the capacity would waste too much memory.
+                if self.0.len() == self.0.capacity() {
+                    self.0.reserve_exact(2 + self.0.len() / 8);
+                }
+                let index = self.find(new.key()).unwrap_or_else(|index| index);
+                self.0.insert(index, (new.clone(), hash_record(new)));
+            }
+        }
+    }
+}
+
+impl Subtree for Bucket {
     fn compute_hash(&self) -> Hash {
-        hash_of_leaves(self.len(), self.iter().map(|(_, content)| content.leaf()))
+        hash_of_leaves(self.0.len(), self.0.iter().map(|(_, hash)| *hash))
     }
 }
 
@@ -154,11 +191,11 @@ impl<T: Subtree> Hashed<T> {
 
 /// The whole Merkle tree. Cloning is cheap, because clones share all nodes.
 #[derive(Clone)]
-pub(super) struct Buckets(Hashed<Node<Node<Node<Records>>>>);
+pub struct Buckets(Hashed<Node<Node<Node<Bucket>>>>);
 
 impl Default for Buckets {
     fn default() -> Self {
-        Self(Hashed::new(Records::default()).repeated().repeated().repeated())
+        Self(Hashed::new(Bucket::default()).repeated().repeated().repeated())
     }
 }
 
@@ -170,12 +207,20 @@ fn path(bucket: u16) -> (usize, usize, usize) {
 
 impl Buckets {
     /// Builds the tree over records that are sorted by key, and hashes it.
-    pub(super) fn from_sorted(records: &[Content]) -> Self {
+    fn from_sorted(records: &[Content]) -> Self {
+        let mut numbers = vec![0; records.len()];
+        let batches = records.chunks(HASH_BATCH_SIZE).zip(numbers.chunks_mut(HASH_BATCH_SIZE));
+        parallel::for_each(records.len(), batches, |(records, numbers)| {
+            for (record, number) in records.iter().zip(numbers) {
+                *number = bucket_of(record.key());
+            }
+        });
+
         // Group the records by bucket. Store `u32` indexes, which are a quarter of the size of a `Content`. These lists
         // are temporary, but the allocator keeps their memory after startup.
         let mut members = vec![Vec::new(); usize::from(BUCKETS)];
-        for (index, content) in (0_u32..).zip(records) {
-            members[usize::from(content.bucket())].push(index);
+        for (index, number) in (0_u32..).zip(numbers) {
+            members[usize::from(number)].push(index);
         }
 
         // Build the root's subtrees in parallel.
@@ -186,7 +231,7 @@ impl Buckets {
     }
 
     /// Builds the buckets under one child of the root. `members` holds each bucket's indexes into `records`.
-    fn fill_subtree(top: &mut Hashed<Node<Node<Records>>>, members: &mut [Vec<u32>], records: &[Content]) {
+    fn fill_subtree(top: &mut Hashed<Node<Node<Bucket>>>, members: &mut [Vec<u32>], records: &[Content]) {
         for (slot, indexes) in members.iter_mut().map(mem::take).enumerate() {
             if indexes.is_empty() {
                 continue;
@@ -194,7 +239,7 @@ impl Buckets {
 
             let contents = indexes.iter().map(|index| &records[*index as usize]);
             Content::prefetch(contents.clone());
-            let bucket = Hashed::new(Records::from_sorted(contents.cloned()));
+            let bucket = Hashed::new(Bucket(contents.map(|record| (record.clone(), hash_record(record))).collect()));
 
             // Hash the bucket now, while its records are in the CPU cache.
             bucket.hash();
@@ -202,58 +247,122 @@ impl Buckets {
         }
     }
 
-    pub(super) fn state_root(&self) -> Hash {
-        self.0.hash()
-    }
-
-    pub(super) fn hashes(&self) -> Vec<Hash> {
+    /// The hashes of all buckets, in order. [`state_root_of_buckets`] computes the state root from them.
+    pub fn hashes(&self) -> Vec<Hash> {
         self.0.part().iter().flat_map(Hashed::part).flat_map(Hashed::part).map(Hashed::hash).collect()
     }
 
-    /// The records of a range of buckets, in order.
-    pub(super) fn records(&self, range: Range<u16>) -> impl Iterator<Item = (&Key, &Content)> {
-        (range.start..range.end.min(BUCKETS)).flat_map(|bucket| {
-            let (top, middle, low) = path(bucket);
-            self.0.part()[top].part()[middle].part()[low].part().iter()
-        })
+    /// The records of a bucket, sorted by key. The state root covers each bucket's hash, so a bucket of a snapshot can be
+    /// verified by itself.
+    pub fn records(&self, bucket: u16) -> impl Iterator<Item = &Content> {
+        let (top, middle, low) = path(bucket);
+        self.0.part()[top].part()[middle].part()[low].part().0.iter().map(|(record, _)| record)
     }
 
     /// Returns a bucket's records for modification, and invalidates the hashes above it.
-    pub(super) fn bucket_mut(&mut self, bucket: u16) -> &mut Records {
+    fn bucket_mut(&mut self, bucket: u16) -> &mut Bucket {
         let (top, middle, low) = path(bucket);
         self.0.part_mut()[top].part_mut()[middle].part_mut()[low].part_mut()
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// The tree of one version of the records.
+#[derive(Clone, Default)]
+struct Checkpoint {
+    buckets: Buckets,
+    records: Keyspaces,
+    /// Rises with each change to the records.
+    sequence: u64,
+}
 
-    fn record(number: u16, value: &[u8]) -> Content {
-        Content::copied(Key::from_bytes(number.to_be_bytes()), value)
+impl Checkpoint {
+    fn move_to(&mut self, records: &Keyspaces, sequence: u64) {
+        let Self { buckets, records: own, .. } = self;
+        own.visit_differences(records, usize::MAX, &mut |difference| {
+            buckets.bucket_mut(bucket_of(difference.key())).apply(&difference);
+        });
+        self.records = records.clone();
+        self.sequence = sequence;
+    }
+}
+
+/// Provides the tree of a state. All versions of the state share one [`Checkpoint`], which moves to the newest version
+/// that is asked for. The result depends only on that version's records.
+#[derive(Clone, Default)]
+pub(super) struct LazyBuckets {
+    checkpoint: Arc<Mutex<Checkpoint>>,
+    /// The root of this version, which its clones share.
+    root: Arc<OnceLock<Hash>>,
+}
+
+impl LazyBuckets {
+    /// Builds the tree and the map of records that are sorted by key.
+    pub(super) fn from_sorted(records: Vec<Content>) -> (Self, Keyspaces) {
+        let buckets = Buckets::from_sorted(&records);
+        let records = Keyspaces::from_records(records);
+        let checkpoint = Checkpoint { buckets, records: records.clone(), sequence: 0 };
+        (Self { checkpoint: Arc::new(checkpoint.into()), root: Arc::default() }, records)
     }
 
-    #[test]
-    fn lazy_hashing_does_not_change_state_root() {
-        let mut eager = Buckets::default();
-        let mut lazy = Buckets::default();
-        let mut snapshots = Vec::new();
+    /// Call this whenever a record changes.
+    pub(super) fn forget_root(&mut self) {
+        match Arc::get_mut(&mut self.root) {
+            Some(root) => drop(root.take()),
+            None => self.root = Arc::default(),
+        }
+    }
 
-        for round in 0..20 {
-            for content in (round * 7..round * 11 + 3).map(|number| record(number, &[round as u8])) {
-                eager.bucket_mut(content.bucket()).insert(content.clone());
-                lazy.bucket_mut(content.bucket()).insert(content);
+    pub(super) fn state_root(&self, records: &Keyspaces, sequence: u64) -> Hash {
+        *self.root.get_or_init(|| self.buckets(records, sequence).0.hash())
+    }
+
+    pub(super) fn buckets(&self, records: &Keyspaces, sequence: u64) -> Buckets {
+        let mut shared = self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
+        if shared.sequence <= sequence {
+            shared.move_to(records, sequence);
+            return shared.buckets.clone();
+        }
+
+        // An older version works on a copy, so that it neither delays the newest one nor undoes its work.
+        let mut own = shared.clone();
+        drop(shared);
+        own.move_to(records, sequence);
+        own.buckets
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::{ChainHead, Propagated};
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(16))]
+
+        /// Each step changes one of the earlier versions, so there are forks too.
+        #[test]
+        fn root_of_any_version_equals_that_of_its_loaded_records(
+            steps in prop::collection::vec((0..4_usize, 0..40_u8, prop::option::of(0..3_u8), any::<bool>()), 1..60),
+        ) {
+            let mut versions = vec![Propagated::empty()];
+            for (back, number, value, asks_for_root) in steps {
+                let mut state = versions[versions.len().saturating_sub(back + 1)].clone();
+                let key = Key::from_bytes([number % 3, number]);
+                state.change(&key, value.map(|value| Content::new(key.clone(), &[value])));
+                if asks_for_root {
+                    state.state_root();
+                }
+                versions.push(state);
             }
-            snapshots.push((lazy.clone(), eager.state_root()));
-        }
 
-        for (lazy, state_root) in snapshots.iter().rev() {
-            assert_eq!((lazy.state_root(), state_root_of_buckets(&lazy.hashes())), (*state_root, Some(*state_root)));
+            for state in versions.iter().step_by(3).rev().chain(versions.iter().step_by(5)) {
+                let records = state.records().map(|(key, content)| (key.clone(), content.to_bytes()));
+                let loaded = Propagated::from_records(ChainHead::default(), records);
+                prop_assert_eq!(state.state_root(), loaded.state_root());
+                prop_assert_eq!(state_root_of_buckets(&state.buckets().hashes()), Some(loaded.state_root()));
+            }
         }
-
-        for content in (0..300).map(|number| record(number, b"")) {
-            lazy.bucket_mut(content.bucket()).remove(content.key());
-        }
-        assert_eq!(lazy.state_root(), Buckets::default().state_root());
     }
 }

@@ -57,6 +57,11 @@ impl Default for ChangeTracker {
 }
 
 impl ChangeTracker {
+    /// Rises with each change.
+    pub(super) const fn sequence(&self) -> u64 {
+        self.last
+    }
+
     pub(super) fn record_change(&mut self, key: &Key) {
         self.last = next_sequence();
         self.mark_slot(key.as_bytes());
@@ -129,7 +134,7 @@ mod tests {
     }
 
     fn set(state: &mut Propagated, node: u64, value: &[u8]) {
-        state.change(&key(node), Some(crate::Content::unhashed(key(node), value)));
+        state.change(&key(node), Some(crate::Content::new(key(node), value)));
     }
 
     #[test]

@@ -3,13 +3,10 @@
 //! A state has no chain hash for earlier positions. So two states count as forked only if their records contradict each
 //! other. Nearly every record has the log time of its last change, and every withdrawal leaves a contradiction.
 
-use types::UnixMillis;
+use types::{SecretId, UnixMillis};
 
 use super::Propagated;
-use crate::{
-    Content, Keyspace, Prefix, RecordError, TypedKey, key,
-    record::{SecretRecord, VersionEntry},
-};
+use crate::{Content, Keyspace, Prefix, RecordError, TypedKey, key, record::SecretRecord};
 
 type Reason = Result<Option<&'static str>, RecordError>;
 
@@ -44,7 +41,7 @@ impl Propagated {
             if older.get(stored).map(Content::as_bytes) != Some(content.as_bytes())
                 && let Ok(TypedKey::Secret { store, secret }) = stored.decode()
                 && let Some(new) = self.secret(store, secret)?
-                && contradicts(&new, older.secret(store, secret)?.as_ref(), older, known_until)
+                && self.contradicts(secret, &new, older, known_until)?
             {
                 return Ok(Some("they have different changes of a secret"));
             }
@@ -83,17 +80,33 @@ impl Propagated {
         }
         Ok(None)
     }
-}
 
-/// Whether `new` cannot have developed from `old`, which is the record in `older`.
-fn contradicts(new: &SecretRecord, old: Option<&SecretRecord>, older: &Propagated, known_until: UnixMillis) -> bool {
-    let has_other_version = |old: &SecretRecord| {
-        let differs = |entry: &VersionEntry| new.version(entry.version).is_some_and(|own| own.created != entry.created);
-        old.created == new.created && old.versions.iter().any(differs)
-    };
-    let has_unknown_change = new.extras.changed.is_some_and(|stamp| {
-        let is_past = stamp.revision <= older.position().revision || stamp.time <= known_until;
-        is_past && old.is_none_or(|old| old.stamp().revision != stamp.revision || old.stamp().time < stamp.time)
-    });
-    has_unknown_change || old.is_some_and(has_other_version)
+    /// Whether `new` cannot have developed from the secret's record in `older`.
+    fn contradicts(
+        &self,
+        secret: SecretId,
+        new: &SecretRecord,
+        older: &Self,
+        known_until: UnixMillis,
+    ) -> Result<bool, RecordError> {
+        let old = older.secret(new.store, secret)?;
+        let has_unknown_change = new.extras.changed.is_some_and(|stamp| {
+            let is_past = stamp.revision <= older.position().revision || stamp.time <= known_until;
+            is_past
+                && old
+                    .as_ref()
+                    .is_none_or(|old| old.stamp().revision != stamp.revision || old.stamp().time < stamp.time)
+        });
+        if has_unknown_change {
+            return Ok(true);
+        }
+
+        let Some(old) = old.filter(|old| old.created == new.created) else { return Ok(false) };
+        for entry in older.versions(secret, &old)? {
+            if self.version(secret, new, entry.version)?.is_some_and(|own| own.created != entry.created) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
 }

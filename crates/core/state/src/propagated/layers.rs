@@ -142,7 +142,7 @@ impl Propagated {
     /// Builds an edge's state from its resident records in any order, and its layers, oldest first.
     pub fn from_layers(head: ChainHead, resident: Vec<Content>, layers: Vec<Arc<dyn Layer>>) -> Self {
         let layout = Layout::Layered(Stack { layers: layers.into(), ..Stack::default() });
-        Self { records: Keyspaces::from_records(resident), layout, head, ..Self::default() }
+        Self::new(Keyspaces::from_records(resident), layout, head)
     }
 
     /// Sets the state root of an edge's state, which cannot compute it without reading every record.

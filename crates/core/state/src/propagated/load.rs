@@ -5,15 +5,9 @@
 
 use bytes::Bytes;
 
-use super::{ChainHead, Layout, Propagated, buckets::Buckets};
-use crate::{
-    Content, Key,
-    map::{Keyspaces, Records},
-    parallel,
-};
+use super::{ChainHead, Layout, Propagated, buckets::LazyBuckets};
+use crate::{Content, Key, map::Records};
 
-/// The number of records that a thread hashes at a time.
-const HASH_BATCH_SIZE: usize = 1024;
 /// Maximum number of records to preallocate space for, because the record count in a file is untrusted.
 const RESERVED_MAX: usize = 1 << 22;
 
@@ -24,17 +18,11 @@ impl Propagated {
     pub fn from_records(head: ChainHead, records: impl IntoIterator<Item = (Key, Bytes)>) -> Self {
         let records = records.into_iter();
         let mut contents = Vec::with_capacity(records.size_hint().1.unwrap_or(0).min(RESERVED_MAX));
-        contents.extend(records.map(|(key, bytes)| Content::unhashed(key, &bytes)));
-
-        parallel::for_each(contents.len(), contents.chunks_mut(HASH_BATCH_SIZE), |batch| {
-            for content in batch {
-                content.store_hashes();
-            }
-        });
+        contents.extend(records.map(|(key, bytes)| Content::new(key, &bytes)));
 
         Records::sort(&mut contents);
-        let layout = Layout::InMemory(Buckets::from_sorted(&contents));
-        Self { records: Keyspaces::from_records(contents), layout, head, ..Self::empty() }
+        let (buckets, records) = LazyBuckets::from_sorted(contents);
+        Self::new(records, Layout::InMemory(buckets), head)
     }
 }
 
@@ -53,7 +41,7 @@ mod tests {
 
         for number in 0..18_000 {
             records.push((key(number), Bytes::copy_from_slice(&number.to_be_bytes())));
-            grown.change(&key(number), Some(Content::unhashed(key(number), &number.to_be_bytes())));
+            grown.change(&key(number), Some(Content::new(key(number), &number.to_be_bytes())));
         }
         let loaded = Propagated::from_records(ChainHead::default(), records);
 

@@ -5,12 +5,12 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use types::{
     AccountId, BindingName, ConsumerRef, DekId, Generation, IssuerName, KekEpoch, KeyDomain, NodeId, Position,
-    ScopeSet, SecretId, SecretName, SecretScopes, StoreId, StoreName, ValueId, Version, WorkerName, WorkerVersionId,
+    ScopeSet, SecretId, SecretName, SecretScopes, StoreId, StoreName, Version, WorkerName, WorkerVersionId,
 };
 
 use super::Propagated;
 use crate::{
-    Content, FormatError, Key, Prefix, ReadError, ReadMode, TypedKey,
+    Content, FormatError, Key, Prefix, ReadError, TypedKey,
     format::Stored,
     key::{self, RecordKey},
     reads,
@@ -18,8 +18,8 @@ use crate::{
         AccountRecord, AppRecord, BindingRecord, BindingTarget, ClusterNameRecord, ConsumerRecord, ConsumerTokenRecord,
         DekRecord, DomainSet, DroppedRecord, GenerationRecord, IssuerRecord, IssuersEdition, KekEpochRecord, KekState,
         NodeRecord, OtherUrlsRecord, RecoveryRecord, RootRotationRecord, SecretRecord, SecretSummary, SelectionRecord,
-        SettingsRecord, SignerSetRecord, StagedRecord, StoreRecord, TimeResetRecord, TrustRecord, ValueRecord,
-        VaultMountsRecord, WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
+        SettingsRecord, SignerSetRecord, StagedRecord, StoreRecord, TimeResetRecord, TrustRecord, VaultMountsRecord,
+        WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
     },
 };
 
@@ -155,8 +155,6 @@ impl Propagated {
         vault_mounts(account: AccountId) -> VaultMountsRecord = key::VaultMounts { account };
         /// A wrapped data key.
         dek(account: AccountId, dek: DekId) -> DekRecord = key::Dek { account, dek };
-        /// A sealed value.
-        value(secret: SecretId, value: ValueId) -> ValueRecord = key::Value { secret, value };
         /// Finds a consumer's token by its SHA-256, even if it has expired.
         consumer_by_token(hash: [u8; 32]) -> ConsumerTokenRecord = key::ConsumerToken { hash };
         /// Finds the consumer token of a login by its SHA-256, even if it has expired.
@@ -180,13 +178,6 @@ impl Propagated {
         store_id(account: AccountId, name: &StoreName) -> StoreId = key::StoreName { account, name: name.clone() };
         /// The id of a secret by name. This also finds the secrets of a store that is being deleted.
         secret_id(store: StoreId, name: &SecretName) -> SecretId = key::SecretName { store, name: name.clone() };
-    }
-
-    /// A sealed value, but only if reading it needs no disk.
-    pub fn value_if_cached(&self, secret: SecretId, value: ValueId) -> Result<Option<ValueRecord>, RecordError> {
-        let key = TypedKey::Value { secret, value }.encode();
-        let Some(stack) = self.stack() else { return self.read_key(&key) };
-        stack.get(&key, ReadMode::CachedOnly).unwrap_or_default().map(|bytes| decode(&key, &bytes)).transpose()
     }
 
     /// The signer set in effect; `None` in an empty state.

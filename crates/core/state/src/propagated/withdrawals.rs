@@ -186,7 +186,7 @@ impl Propagated {
     ) -> Result<bool, RecordError> {
         let Some(record) = edit(self.read(key.clone())?) else { return Ok(false) };
         let key = key.encode();
-        self.change(&key, record.map(|record| Content::unhashed(key.clone(), &record.to_stored())));
+        self.change(&key, record.map(|record| Content::new(key.clone(), &record.to_stored())));
         Ok(true)
     }
 }

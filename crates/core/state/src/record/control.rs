@@ -129,6 +129,11 @@ pub enum JobKind {
         /// The last secret that is done.
         after: Option<SecretId>,
     },
+    /// Gives each version of every secret a record of its own. Since feature level 12. It belongs to no account.
+    SeparateVersions {
+        /// The last secret that is done.
+        after: Option<(StoreId, SecretId)>,
+    },
 }
 
 /// An unfinished background job, under its id.

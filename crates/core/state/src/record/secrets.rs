@@ -1,14 +1,15 @@
-//! Accounts, stores, secrets and their sealed values.
+//! Accounts, stores and secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use types::{
-    AccountId, AccountName, Comment, DekId, KeyDomain, PrincipalName, Revision, SealedValue, SecretId, SecretName,
-    SecretScopes, StoreId, StoreName, UnixMillis, ValueId, Version, vault_path::KvVersion,
+    AccountId, AccountName, Comment, DekId, PrincipalName, Revision, SecretName, SecretScopes, StoreId, StoreName,
+    UnixMillis, Version, vault_path::KvVersion,
 };
 
-use crate::{format::stored, optional::optional_fields};
+use super::VersionEntry;
+use crate::{ValueSlot, format::stored, optional::optional_fields};
 
 /// An account, stored under its id. Propagated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,9 +74,11 @@ pub struct SecretRecord {
     pub created: UnixMillis,
     /// When the secret was last changed, in log time. Resealing does not count.
     pub modified: UnixMillis,
-    /// The versions that are kept, sorted by number.
+    /// The current version and the candidate, sorted by number. A record without a
+    /// [`version_count`](SecretExtras::version_count) lists all its versions here.
+    /// [`Propagated::versions`](crate::Propagated::versions) works with both forms.
     #[serde(with = "crate::packed::versions")]
-    pub versions: Vec<VersionEntry>,
+    pub inline_versions: Vec<VersionEntry>,
     /// The highest version number that was ever used, even if that version is gone.
     pub newest: Version,
     /// The version that lookups get.
@@ -98,6 +101,8 @@ optional_fields! {
         1 => changed: ChangeStamp, level 11;
         /// See [`SecretRecord::is_provisional`].
         2 => provisional: (), level 12;
+        /// How many versions are kept. If this is set, each is stored in the [`ValueSlot`] of its number.
+        3 => version_count: u32, level 12;
     }
 }
 
@@ -120,40 +125,30 @@ impl SecretRecord {
         self.extras.provisional.is_some()
     }
 
-    /// Finds a retained version.
-    pub fn version(&self, version: Version) -> Option<&VersionEntry> {
-        let index = self.versions.binary_search_by_key(&version, |entry| entry.version).ok()?;
-        self.versions.get(index)
+    pub const fn has_separate_versions(&self) -> bool {
+        self.extras.version_count.is_some()
+    }
+
+    pub fn count_versions(&self) -> usize {
+        self.extras.version_count.map_or(self.inline_versions.len(), |count| count as usize)
+    }
+
+    /// Finds the current version or the candidate. Use [`Propagated::version`](crate::Propagated::version) for any
+    /// other.
+    pub fn inline_entry(&self, version: Version) -> Option<&VersionEntry> {
+        let index = self.inline_versions.binary_search_by_key(&version, |entry| entry.version).ok()?;
+        self.inline_versions.get(index)
     }
 
     /// The current version; `None` only in a corrupt record.
     pub fn current_entry(&self) -> Option<&VersionEntry> {
-        self.version(self.current)
+        self.inline_entry(self.current)
+    }
+
+    pub const fn slot_of(&self, entry: &VersionEntry) -> ValueSlot {
+        if self.has_separate_versions() { ValueSlot::Version(entry.version) } else { ValueSlot::Id(entry.value_id) }
     }
 }
-
-/// One version of a secret.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct VersionEntry {
-    /// Assigned by `apply`, and never reused.
-    pub version: Version,
-    /// The id under which its sealed value is stored.
-    pub value_id: ValueId,
-    /// Creation time, in log time. Resealing does not change it.
-    pub created: UnixMillis,
-}
-
-/// A sealed value, stored under its secret and value id. Propagated. A reseal replaces it, but its plaintext never
-/// changes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ValueRecord {
-    pub secret: SecretId,
-    pub dek: DekId,
-    pub domain: KeyDomain,
-    #[serde(with = "crate::packed::sealed")]
-    pub sealed: SealedValue,
-}
-stored!(ValueRecord, "a value record");
 
 /// Version authors, run-length encoded as (first version, author), oldest first. Control only, since feature level 9.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! Reads a secret's record without its list of versions, which makes up most of its bytes.
+//! Reads a secret's record without decoding its list of versions.
 
 use serde::Deserialize;
 use types::{AccountId, Comment, SecretName, SecretScopes, StoreId, UnixMillis, Version};
@@ -132,13 +132,13 @@ mod tests {
             comment: Comment::new("a comment").unwrap(),
             created: UnixMillis::new(3),
             modified: UnixMillis::new(4),
-            versions: (1..=80).map(entry).collect(),
+            inline_versions: (1..=80).map(entry).collect(),
             newest: Version::new(81),
             current: Version::new(70),
             previous: Some(Version::new(5)),
             candidate: Some(Version::new(80)),
             deleting: true,
-            extras: SecretExtras { changed: Some(ChangeStamp::default()), provisional: None },
+            extras: SecretExtras { changed: Some(ChangeStamp::default()), ..SecretExtras::default() },
         };
 
         let stored = record.encode();

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
 use types::{DekId, KeyDomain, SecretId, StoreId, ValueId};
 
 use super::State;
 use crate::{
-    Content, Key, Keyspace, Prefix, RecordError, TypedKey, key,
-    propagated::decode_content as decode,
+    Keyspace, Prefix, RecordError, TypedKey, ValueSlot, key,
+    propagated::{decode_content as decode, decode_value},
     record::{
         DekRecord, DekState, KekRotationRecord, KeySettingsRecord, OriginRecord, ResealRecord, SecretRecord,
         ValueRecord, VersionEntry,
@@ -114,11 +113,13 @@ impl State {
         let deleted = self.read_control(key::Deleted { store, secret: id })?.map(|deleted| deleted.secret);
 
         let mut values = BTreeMap::new();
-        for entry in deleted.iter().flat_map(|record| &record.versions) {
+        for entry in deleted.iter().flat_map(|record| &record.inline_versions) {
             values.extend(self.deleted_value(id, entry.value_id)?.map(|value| (entry.value_id, value)));
         }
-        for entry in live.iter().flat_map(|record| &record.versions) {
-            values.extend(self.value(id, entry.value_id)?.map(|value| (entry.value_id, value)));
+        if let Some(live) = &live {
+            for entry in self.versions(id, live)? {
+                values.extend(self.value(id, &entry)?.map(|value| (entry.value_id, value)));
+            }
         }
         Ok(live.or(deleted).map(|record| KeptSecret { id, record, values }))
     }
@@ -142,22 +143,33 @@ impl State {
             if retired.is_empty() {
                 break;
             }
-            retired.remove(&read_dek_of_value(key, content)?);
+            retired.remove(&decode_value(key, content.as_bytes())?.dek);
         }
 
-        let is_gone = |&(secret, value): &(SecretId, ValueId)| {
-            [TypedKey::Value { secret, value }, TypedKey::DeletedValue { secret, value }]
-                .iter()
-                .all(|key| self.stored(&key.encode()).is_none())
-        };
-        let all = Prefix::keyspace(Keyspace::Origin);
-        let origins = self
-            .keys_of(&all)
-            .map(|key::Origin { secret, value }| (secret, value))
-            .filter(is_gone)
-            .take(limit)
-            .collect();
+        let mut origins = Vec::new();
+        for key::Origin { secret, value } in self.keys_of(&Prefix::keyspace(Keyspace::Origin)) {
+            if origins.len() == limit {
+                break;
+            }
+            if !self.has_value(secret, value)? {
+                origins.push((secret, value));
+            }
+        }
         Ok(Unused { deks: retired.into_values().take(limit).collect(), origins })
+    }
+
+    fn has_value(&self, secret: SecretId, value: ValueId) -> Result<bool, RecordError> {
+        let by_id = [TypedKey::Value { secret, slot: ValueSlot::Id(value) }, TypedKey::DeletedValue { secret, value }];
+        if by_id.iter().any(|key| self.stored(&key.encode()).is_some()) {
+            return Ok(true);
+        }
+
+        for (key, content) in self.scan(&Prefix::values(secret)) {
+            if decode_value(key, content.as_bytes())?.details.is_some_and(|details| details.value_id == value) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 
@@ -165,21 +177,5 @@ fn secret_prefixes(store: Option<StoreId>) -> (Prefix, Prefix) {
     match store {
         Some(store) => (Prefix::secrets(store), Prefix::deleted(store)),
         None => (Prefix::keyspace(Keyspace::Secret), Prefix::keyspace(Keyspace::Deleted)),
-    }
-}
-
-/// Reads which data key has sealed a value, without copying the sealed bytes.
-fn read_dek_of_value(key: &Key, content: &Content) -> Result<DekId, RecordError> {
-    /// The format byte and the first fields of a [`ValueRecord`].
-    #[derive(Deserialize)]
-    struct Head {
-        format: u8,
-        _secret: SecretId,
-        dek: DekId,
-    }
-
-    match postcard::take_from_bytes::<Head>(content.as_bytes()) {
-        Ok((Head { format: 1, dek, .. }, _)) => Ok(dek),
-        _ => decode::<ValueRecord>(key, content).map(|value| value.dek),
     }
 }

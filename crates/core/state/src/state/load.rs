@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::State;
 use crate::{
     ChainHead, Content, FEATURE_LEVEL_MAX, FormatError, Key, KeyError, Propagated, RecordError, TypedKey,
-    map::Keyspaces, record::HeadRecord,
+    map::Keyspaces, record::HeadRecord, request_cache::RequestCache,
 };
 
 /// The records are corrupt, incomplete or too new for this build. Load the state from another source.
@@ -19,8 +19,8 @@ pub enum LoadError {
     Unapplied { records: usize },
     #[error("loading a state: the head cannot be decoded")]
     Head(#[from] FormatError),
-    #[error("loading a state: the settings cannot be decoded")]
-    Settings(#[from] RecordError),
+    #[error("loading a state: a record cannot be decoded")]
+    Record(#[from] RecordError),
     #[error("the saved state at {position} is corrupt: its records do not have the expected hash")]
     StateRoot { position: types::Position },
     #[error(
@@ -36,15 +36,15 @@ impl State {
         let has_head = self.applied.get() > 0;
         let head = if has_head { Some((TypedKey::Head.encode(), self.head_record().encode())) } else { None };
 
-        // The `.ok()` never drops a record: only disk reads can fail, and control nodes hold all values in memory.
-        let to_owned = |(key, content): (&Key, &Content)| (key.clone(), content.to_bytes());
-        self.propagated.records().map(to_owned).chain(head).chain(self.control.iter().map(to_owned))
+        let to_owned = |record: &Content| (record.key().clone(), record.to_bytes());
+        let propagated = self.propagated.records().map(move |(_, record)| to_owned(record));
+        propagated.chain(head).chain(self.list_control_records().map(move |record| to_owned(&record)))
     }
 
     /// How many records [`State::records`] returns. Comparing this count detects a lost control-only record, which the
     /// state root does not cover.
     pub fn record_count(&self) -> usize {
-        self.propagated.len() + self.control.len() + usize::from(self.applied.get() > 0)
+        self.propagated.len() + self.count_control_records() + usize::from(self.applied.get() > 0)
     }
 
     /// Builds a state from records in any order, copying each as it arrives. The propagated records must match the
@@ -63,6 +63,7 @@ impl State {
         let mut head = None;
         let mut count = 0_usize;
         let mut control = Vec::new();
+        let mut requests = Vec::new();
         let mut key_error = None;
         let propagated = records.filter_map(|(key, value)| {
             count += 1;
@@ -70,7 +71,10 @@ impl State {
                 Err(error) => key_error = Some(error),
                 Ok(TypedKey::Head) => head = Some(HeadRecord::decode(&value)),
                 Ok(_) if key.is_propagated() => return Some((key, value)),
-                Ok(_) => control.push(Content::copied(key, &value)),
+                Ok(typed) if RequestCache::KEYSPACES.contains(&typed.keyspace()) => {
+                    requests.push(Content::new(key, &value))
+                }
+                Ok(_) => control.push(Content::new(key, &value)),
             }
             None
         });
@@ -104,6 +108,14 @@ impl State {
             return Err(LoadError::Level { got: level });
         }
 
-        Ok(Self { propagated, control: Keyspaces::from_records(control), applied: head.applied, time: head.time })
+        let (requests, unreferenced) = RequestCache::from_records(requests)?;
+        control.extend(unreferenced);
+        Ok(Self {
+            propagated,
+            control: Keyspaces::from_records(control),
+            requests,
+            applied: head.applied,
+            time: head.time,
+        })
     }
 }

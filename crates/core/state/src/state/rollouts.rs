@@ -130,8 +130,10 @@ impl State {
     pub fn list_expired_candidates(&self, now: UnixMillis) -> Result<Vec<(StoreId, SecretId, Version)>, RecordError> {
         let mut expired = Vec::new();
         for (secret, version, DroppedRecord { store, until, .. }) in self.list_dropped()? {
-            let is_over = until <= now
-                || self.secret_even_deleting(store, secret)?.is_none_or(|record| record.version(version).is_none());
+            let is_over = match self.secret_even_deleting(store, secret)? {
+                Some(record) if now < until => self.version(secret, &record, version)?.is_none(),
+                _ => true,
+            };
             if is_over && self.stored(&key::Deleted { store, secret }.encode()).is_none() {
                 expired.push((store, secret, version));
             }

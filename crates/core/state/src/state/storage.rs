@@ -1,7 +1,6 @@
 //! How much is stored, and how much may be. `apply/byte_limits.rs` enforces the limits.
 
-use serde::Deserialize;
-use types::{AccountId, DekId, SealedValue, SecretId, StoreId, Version, sizes::VERSION_OVERHEAD_BYTES};
+use types::{AccountId, SealedValue, SecretId, StoreId, Version, sizes::VERSION_OVERHEAD_BYTES};
 
 use super::State;
 use crate::{
@@ -10,7 +9,7 @@ use crate::{
         ACCOUNT_BYTES_DEFAULT, ACCOUNT_BYTES_PER_SECRET, CLUSTER_BYTES_DEFAULT, RECORD_OVERHEAD_BYTES, VERSIONS_MAX,
     },
     propagated::decode_content,
-    record::{JobKind, JobRecord, SecretRecord, StorageLimitsRecord},
+    record::{JobKind, JobRecord, SecretRecord, StorageLimitsRecord, StoredValue},
 };
 
 /// The bytes that an account or the cluster holds, and its limit.
@@ -20,19 +19,9 @@ pub struct StorageUse {
     pub max: u64,
 }
 
-/// The stored form of a [`ValueRecord`](crate::record::ValueRecord), for measuring it without copying the value.
-#[derive(Deserialize)]
-struct StoredValue<'a> {
-    _secret: SecretId,
-    _dek: DekId,
-    _domain: &'a str,
-    sealed: &'a [u8],
-}
-
 /// What a stored value counts towards its account's quota. A reseal never changes this.
 pub(crate) fn measure_version(stored: &[u8]) -> Result<u64, Halt> {
-    let value: StoredValue<'_> = postcard::from_bytes(stored.get(1..).unwrap_or_default())
-        .map_err(|_| Halt::Broken { what: "a value record cannot be decoded" })?;
+    let value = StoredValue::decode(stored).map_err(|_| Halt::Broken { what: "a value record cannot be decoded" })?;
     let length = value.sealed.len().saturating_sub(SealedValue::HEADER_BYTES + SealedValue::TAG_BYTES);
     Ok(length as u64 + VERSION_OVERHEAD_BYTES)
 }
@@ -95,7 +84,7 @@ impl Propagated {
     /// Whether newer versions have evicted `version`. That is false for a version that is retained, was destroyed, or
     /// was written after the backup from which the cluster was restored.
     pub fn was_evicted(&self, secret: SecretId, record: &SecretRecord, version: Version) -> Result<bool, RecordError> {
-        if version > record.newest || record.version(version).is_some() {
+        if version > record.newest || self.version(secret, record, version)?.is_some() {
             return Ok(false);
         }
 
@@ -103,6 +92,6 @@ impl Propagated {
             return Ok(!self.destroyed_versions(secret)?.is_some_and(|destroyed| destroyed.contains(version)));
         }
         // Older levels do not record destroyed versions, but every store has the same limit.
-        Ok(record.versions.len() >= VERSIONS_MAX && version < record.versions[0].version)
+        Ok(record.inline_versions.len() >= VERSIONS_MAX && version < record.inline_versions[0].version)
     }
 }

@@ -179,6 +179,13 @@ impl Fixture {
         self.apply(Principal::Node { node: NodeId::new(1) }, None, body)
     }
 
+    /// Upgrades the control node, and raises the feature level by one.
+    pub(crate) fn raise_level(&mut self, to: u32) {
+        let to = FeatureLevel::new(to);
+        self.apply_as_node(CommandBody::UpdateNode { node: NodeId::new(1), address: None, feature_level: to });
+        self.root(CommandBody::RaiseFeatureLevel { to }).result.unwrap();
+    }
+
     /// A value id that was not used yet.
     pub(crate) fn value_id(&mut self) -> ValueId {
         self.values += 1;
@@ -216,23 +223,28 @@ impl Fixture {
 
         if let Some(set) = &applied.change_set {
             let sent = ChangeSet::decode(set.encoded().clone()).unwrap();
-            self.follower.accept(&sent).unwrap();
             self.assert_secrets_are_stamped(set);
+            self.follower.accept(&sent).unwrap();
             self.sets.push(set.clone());
         }
         self.assert_follower_matches();
         applied
     }
 
-    /// A change that kept a secret's stamp would let a stale etag pass.
+    /// A change that kept a secret's stamp would let a stale etag pass. A change of its form alone keeps the stamp.
     fn assert_secrets_are_stamped(&self, set: &ChangeSet) {
         if !self.state.feature_level().is_ok_and(|level| level.get() >= 11) {
             return;
         }
         for change in &set.changes {
-            if let (Ok(state::TypedKey::Secret { .. }), Some(bytes)) = (change.key.decode(), &change.value) {
+            if let (Ok(state::TypedKey::Secret { store, secret }), Some(bytes)) = (change.key.decode(), &change.value) {
                 let record = state::record::SecretRecord::decode(bytes).unwrap();
-                assert_eq!(record.stamp().revision, set.position().revision, "{:?}", self.log.last());
+                let before = self.follower.secret_even_deleting(store, secret).unwrap();
+                let is_conversion = matches!(self.log.last().unwrap().body, CommandBody::Step { .. })
+                    && before.is_some_and(|before| before.has_separate_versions() != record.has_separate_versions());
+                if !is_conversion {
+                    assert_eq!(record.stamp().revision, set.position().revision, "{:?}", self.log.last());
+                }
             }
         }
     }

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use state::{
     Change, ChangeSet, Command, CommandBody, CommandError, EnvelopeHolder, JobId, Key, Keyspace, MemberRef, Principal,
-    ReminderKind, TypedKey,
+    ReminderKind, TypedKey, ValueSlot,
     record::{BoundTo, RequestOwner, SecretRecord, StoreRecord},
 };
 use types::{
     AccountId, BindingName, ChainId, ConsumerKind, ConsumerName, ConsumerRef, DekId, FeatureLevel, Hash, KekEpoch,
     KeyDomain, LogIndex, NodeId, Position, PrincipalName, RequestId, RootKeyId, SecretId, SecretName, StoreId,
-    StoreName, TokenId, UnixMillis, ValueId, WorkerVersionId,
+    StoreName, TokenId, UnixMillis, ValueId, Version, WorkerVersionId,
 };
 
 use super::fixture::Fixture;
@@ -110,7 +110,10 @@ prop_compose! {
             Keyspace::StoreName => TypedKey::StoreName { account, name: StoreName::new(name).unwrap() },
             Keyspace::Secret => TypedKey::Secret { store, secret },
             Keyspace::SecretName => TypedKey::SecretName { store, name: SecretName::new(name).unwrap() },
-            Keyspace::Value => TypedKey::Value { secret: SecretId::from_bytes(one), value: ValueId::from_bytes(two) },
+            Keyspace::Value => {
+                let slots = [ValueSlot::Id(ValueId::from_bytes(two)), ValueSlot::Version(Version::new(u64::from(two[0]) + 1))];
+                TypedKey::Value { secret: SecretId::from_bytes(one), slot: slots[usize::from(two[1] % 2)] }
+            }
             Keyspace::Consumer => TypedKey::Consumer { consumer },
             Keyspace::ConsumerToken => TypedKey::ConsumerToken { hash },
             Keyspace::Binding => TypedKey::Binding { consumer, name: binding() },

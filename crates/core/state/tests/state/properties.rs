@@ -9,9 +9,7 @@ use state::{
     record::{BoundTo, DeletedRecord},
     state_root_of_buckets,
 };
-use types::{
-    ClusterId, Comment, ConsumerRef, FeatureLevel, KekEpoch, KeyDomain, LogIndex, NodeId, UnixMillis, Version,
-};
+use types::{ClusterId, Comment, ConsumerRef, KekEpoch, KeyDomain, LogIndex, NodeId, UnixMillis, Version};
 
 use super::fixture::{
     Fixture, account, dek, envelope, hash, id, new_dek, new_secret, operator, request, scopes, sealed, secret, store,
@@ -225,16 +223,18 @@ fn run(steps: &[Step]) -> Fixture {
         });
     }
 
-    // Half of the logs start by raising the feature level to the newest one.
-    let last_level = if steps.len().is_multiple_of(2) { FEATURE_LEVEL_MAX.get() } else { 1 };
-    for level in (2..=last_level).map(FeatureLevel::new) {
-        let node = NodeId::new(1);
-        let feature_level = level;
-        fixture.apply(Principal::Node { node }, None, CommandBody::UpdateNode { node, address: None, feature_level });
-        fixture.root(CommandBody::RaiseFeatureLevel { to: level }).result.unwrap();
+    // Half of the logs reach the newest feature level. Half of those reach it only after they have written secrets.
+    let newest = FEATURE_LEVEL_MAX.get();
+    let first_level = [newest, 1, newest - 1, 1][steps.len() % 4];
+    for level in 2..=first_level {
+        fixture.raise_level(level);
     }
 
-    for step in steps {
+    for (index, step) in steps.iter().enumerate() {
+        if first_level == newest - 1 && index == steps.len() / 2 {
+            fixture.raise_level(newest);
+        }
+
         fixture.clock += u64::from(step.wait);
         // Simulate leader changes, after which the new leader's clock may be behind.
         let ahead = fixture.clock;
@@ -293,18 +293,24 @@ fn assert_consistent(state: &State) {
         match key.decode().unwrap() {
             TypedKey::Secret { store, secret } => {
                 let record = state.secret_even_deleting(store, secret).unwrap().unwrap();
-                assert!(record.versions.is_sorted_by(|one, next| one.version < next.version));
-                assert!(record.versions.iter().all(|entry| entry.version <= record.newest));
-                for pointer in [Some(record.current), record.previous, record.candidate].into_iter().flatten() {
-                    assert!(record.version(pointer).is_some(), "a pointer names a version that is gone");
+                let versions = state.versions(secret, &record).unwrap();
+                assert_eq!(versions.len(), record.count_versions());
+                assert!(versions.is_sorted_by(|one, next| one.version < next.version));
+                assert!(versions.iter().all(|entry| entry.version <= record.newest));
+                assert!(record.inline_versions.iter().all(|entry| versions.contains(entry)));
+                for served in [Some(record.current), record.candidate].into_iter().flatten() {
+                    assert!(record.inline_entry(served).is_some(), "a lookup needs a second read to find its version");
                 }
-                for entry in &record.versions {
-                    let value = state.value(secret, entry.value_id).unwrap().expect("a version has no value");
+                let has_previous =
+                    record.previous.is_none_or(|previous| versions.iter().any(|entry| entry.version == previous));
+                assert!(has_previous, "a pointer names a version that is gone");
+                for entry in &versions {
+                    let value = state.value(secret, entry).unwrap().expect("a version has no value");
                     assert!(state.dek(record.account, value.dek).unwrap().is_some(), "a value has no data key");
                     *account_bytes.entry(record.account).or_insert(0) += value.sealed.plaintext_len() as u64 + 256;
                 }
 
-                values += record.versions.len();
+                values += versions.len();
                 if !record.deleting {
                     assert_eq!(state.secret_id(store, &record.name).unwrap(), Some(secret));
                     *secrets.entry(record.account).or_insert(0) += 1;
@@ -323,10 +329,10 @@ fn assert_consistent(state: &State) {
                 let known = state.store_even_deleting(store).unwrap().is_some()
                     || state.deleted_store_record(record.secret.account, store).unwrap().is_some();
                 assert!(known, "a deleted secret without its store");
-                assert!(record.secret.version(record.secret.current).is_some() && !record.secret.deleting);
+                assert!(record.secret.inline_entry(record.secret.current).is_some() && !record.secret.deleting);
                 let held = deleted.entry(record.secret.account).or_default();
                 *held = (held.0 + 1, held.1 + record.bytes);
-                copies += record.secret.versions.len();
+                copies += record.secret.inline_versions.len();
                 indexed += 2;
             }
             TypedKey::DeletedStore { account, store } => {
@@ -508,14 +514,15 @@ proptest! {
     fn bucket_hashes_cover_every_replicated_record(steps in steps()) {
         let fixture = run(&steps);
         let state = fixture.state.propagated();
-        let hashes = state.bucket_hashes();
+        let buckets = state.buckets();
+        let hashes = buckets.hashes();
         prop_assert_eq!(state_root_of_buckets(&hashes), Some(state.state_root()));
 
         let mut seen = 0;
         for bucket in 0..state::BUCKETS {
-            let records: Vec<_> = state.bucket_records(bucket..bucket + 1).collect();
-            prop_assert!(records.iter().all(|(key, _)| bucket_of(key) == bucket));
-            prop_assert_eq!(bucket_hash(records.iter().map(|(_, content)| *content)), hashes[usize::from(bucket)]);
+            let records: Vec<_> = buckets.records(bucket).collect();
+            prop_assert!(records.iter().all(|record| bucket_of(record.key()) == bucket));
+            prop_assert_eq!(bucket_hash(records.iter().copied()), hashes[usize::from(bucket)]);
             seen += records.len();
         }
         prop_assert_eq!(seen, state.len());

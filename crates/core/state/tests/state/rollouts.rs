@@ -138,7 +138,7 @@ fn step(fixture: &mut Fixture, rollout: Position) -> Applied {
 /// Returns the current version and the number of versions.
 fn read_versions(fixture: &Fixture, name: &str) -> (u64, usize) {
     let record = fixture.follower.secret(store("main"), secret(name)).unwrap().unwrap();
-    (record.current.get(), record.versions.len())
+    (record.current.get(), record.count_versions())
 }
 
 /// Returns why a rollout has ended, and checks that no records of the running rollout remain.
@@ -502,7 +502,7 @@ fn secret_deleted_during_rollout_loses_its_candidate() {
     fixture.root(CommandBody::DeleteSecrets { account, store, secrets, force: true }).result.unwrap();
 
     let kept = fixture.state.deleted_secret(store, secret("CERT")).unwrap().unwrap().secret;
-    assert_eq!((kept.candidate, kept.versions.len()), (None, 1));
+    assert_eq!((kept.candidate, kept.count_versions()), (None, 1));
 }
 
 #[test]

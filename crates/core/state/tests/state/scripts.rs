@@ -215,7 +215,7 @@ impl Script {
                 let secret = secret(&args.next()?);
                 let version = args.version("version")?.unwrap_or(Version::new(1));
                 let record = self.fixture.state.secret_even_deleting(store, secret)?.ok_or("no such secret")?;
-                let own = record.version(version).map(|entry| entry.value_id);
+                let own = self.fixture.state.version(secret, &record, version)?.map(|entry| entry.value_id);
                 let replaces = match args.number("replaces")? {
                     Some(number) => ValueId::from_bytes(u128::from(number).to_be_bytes()),
                     None => own.ok_or("no such version")?,

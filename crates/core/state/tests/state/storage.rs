@@ -1,6 +1,7 @@
 //! The limits in bytes, and the version limit of stores.
 
 mod bytes;
+mod separation;
 mod versions;
 
 use state::{
@@ -122,7 +123,8 @@ impl Fixture {
     }
 
     fn list_versions(&self, name: &str) -> Vec<u64> {
-        self.read_secret(name).versions.iter().map(|entry| entry.version.get()).collect()
+        let versions = self.follower.versions(secret(name), &self.read_secret(name)).unwrap();
+        versions.iter().map(|entry| entry.version.get()).collect()
     }
 }
 

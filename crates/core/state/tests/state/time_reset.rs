@@ -96,7 +96,7 @@ fn time_reset_revives_only_prematurely_expired_tokens() {
     );
 
     let written = fixture.state.secret(store("web"), secret("DB")).unwrap().unwrap();
-    assert_eq!(written.versions[0].created, NOW, "a later revocation must count this value as exposed");
+    assert_eq!(written.inline_versions[0].created, NOW, "a later revocation must count this value as exposed");
 }
 
 /// The stale commands are one with a timestamp from before the reset, and a retry of the reset itself.

@@ -244,7 +244,7 @@ impl Holding {
 
     fn read_status(&self, state: &Propagated, key: &Reader, secret: SecretId) -> Result<Option<bool>, RecordError> {
         let Some(record) = state.secret(self.store, secret)? else { return Ok(Some(true)) };
-        if let Some(entry) = record.version(self.version) {
+        if let Some(entry) = state.version(secret, &record, self.version)? {
             return Ok(Some(entry.value_id.tag() == self.tag && record.current == self.version));
         }
 

@@ -157,7 +157,7 @@ pub(super) fn gather(
     for (secret, staged) in secrets {
         let Some(record) = state.secret(staged.store, *secret)? else { continue };
         evidence.is_partial |= record.created <= holders.incomplete_until;
-        let tag = record.version(staged.version).map(|entry| entry.value_id.tag());
+        let tag = record.inline_entry(staged.version).map(|entry| entry.value_id.tag());
         let soak = Soak { tag, length: Duration::from_millis(staged.soak_ms), now };
 
         // Collect every consumer that got a candidate, has a history, or holds the secret.

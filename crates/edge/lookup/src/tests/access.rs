@@ -64,7 +64,7 @@ fn each_instance_is_tracked_as_a_separate_holder() {
     read(&fixture, &certified("worker/web"));
     assert_eq!(list_holders(&fixture), ["v1?", "v2?", "v2 pid=2"]);
 
-    fixture.edit(fixture.first(), |record| _ = record.versions.remove(0));
+    fixture.edit(fixture.first(), |record| _ = record.inline_versions.remove(0));
     fixture.publish();
     assert_eq!(list_holders(&fixture), ["v2?", "v2 pid=2"]);
 }

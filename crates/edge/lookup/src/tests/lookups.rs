@@ -172,7 +172,7 @@ fn moved_or_missing_value_record_is_reported_as_corrupt() {
             &fixture.records[&TypedKey::Secret { store: STORE, secret: id }.encode()],
         )
         .unwrap();
-        TypedKey::Value { secret: id, value: record.current_entry().unwrap().value_id }
+        TypedKey::Value { secret: id, slot: state::ValueSlot::Version(record.current) }
     };
     let of_a = value_of(&fixture, a);
     let of_b = value_of(&fixture, b);

@@ -24,7 +24,7 @@ fn revocations_apply_to_cached_lookups_and_watches() {
         |fixture| fixture.lookup.serving().set_suspended(true),
         |fixture| {
             let kept = fixture.set(fixture.first(), "second");
-            fixture.edit(fixture.first(), |secret| secret.versions.retain(|entry| entry.version == kept));
+            fixture.edit(fixture.first(), |secret| secret.inline_versions.retain(|entry| entry.version == kept));
         },
         |fixture| {
             fixture.set(fixture.first(), "second");

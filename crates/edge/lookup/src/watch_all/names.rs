@@ -317,7 +317,7 @@ impl NameSet {
         let chosen = choose_version(&permitted, wanted)?;
         // Only a value's own record says whether it is in a key domain that the edge lacks.
         if !view.foreign.is_empty()
-            && let Some(record) = view.state.value(permitted.id, chosen.value_id)?
+            && let Some(record) = view.state.value(permitted.id, &chosen.entry)?
         {
             check_domain(view, &record)?;
         }
@@ -325,7 +325,7 @@ impl NameSet {
         // A stage reaches an edge without changing the secret's record.
         let stamp = if permitted.secret.candidate.is_none() { permitted.secret.extras.changed } else { None };
         Ok(Readable {
-            tag: chosen.value_id.into(),
+            tag: chosen.entry.value_id.into(),
             rollout: chosen.rollout,
             is_passed,
             since: stamp.map(|stamp| stamp.revision),

@@ -280,7 +280,7 @@ impl Model {
         let newer = unstored.and_then(|unstored| self.state_at(unstored));
         let is_kept = |version: &Version| newer.is_none_or(|newer| matches!(newer.dropped(id, *version), Ok(None)));
         let current = find_candidate(state, id, edge).map_err(corrupt)?.filter(is_kept).unwrap_or(secret.current);
-        let current = secret.version(current).ok_or(ErrorKind::Absent)?;
+        let current = state.version(id, &secret, current).map_err(corrupt)?.ok_or(ErrorKind::Absent)?;
         let value = self.values.get(&current.value_id).ok_or(ErrorKind::Internal)?;
         Ok((value.plaintext.as_slice(), current.version))
     }

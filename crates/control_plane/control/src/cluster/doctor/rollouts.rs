@@ -35,10 +35,11 @@ pub(super) fn list_unfinished(state: &State) -> Result<Vec<(FindingKind, String)
 
     let mut reported = BTreeSet::new();
     for (id, version, dropped) in state.list_dropped()? {
-        let secret = state
-            .secret(dropped.store, id)?
-            .filter(|secret| secret.newest == version && secret.version(version).is_some());
+        let secret = state.secret(dropped.store, id)?.filter(|secret| secret.newest == version);
         let Some((secret, (rollout, _))) = secret.zip(dropped.rollout) else { continue };
+        if state.version(id, &secret, version)?.is_none() {
+            continue;
+        }
 
         // An aborted rollout is not a finding, because the operator already knows about it.
         let was_aborted = matches!(

@@ -49,7 +49,7 @@ impl HeldSecrets {
     pub(crate) fn judge(&self, state: &State, secret: SecretId, record: &SecretRecord) -> Result<Use, RecordError> {
         let holds_store = |index: &InstanceIndex| {
             let node = &self.survey.nodes[index.node];
-            node.find_in_store(&self.survey.recent, &node.list_instances()[index.instance], secret, record).is_some()
+            node.find_in_store(&self.survey, &node.list_instances()[index.instance], secret, record).is_some()
         };
         if self.listed.contains(&secret) || self.stores.get(&record.store).into_iter().flatten().any(holds_store) {
             return Ok(Use::Used("it has a holder".to_owned()));

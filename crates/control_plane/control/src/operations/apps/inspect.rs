@@ -187,7 +187,7 @@ impl AppView<'_> {
                 continue;
             };
             let record = &source.secret.record;
-            let lost = is_lost(record, holder);
+            let lost = is_lost(self.state, *secret, record, holder);
             let is_served =
                 [Some(record.current), record.candidate].contains(&Some(types::Version::new(holder.version)));
             let is_replaced = holder.certain && !in_use.contains(secret);

@@ -105,8 +105,9 @@ impl ChangeView<'_> {
     }
 
     fn open_version(&self, state: &State, id: SecretId, record: &SecretRecord, version: Version) -> Option<Vec<u8>> {
-        let value_id = record.version(version)?.value_id;
-        let sealed = state.value(id, value_id).ok()?.or(state.deleted_value(id, value_id).ok()?)?;
+        let entry = state.version(id, record, version).ok()??;
+        let value_id = entry.value_id;
+        let sealed = state.value(id, &entry).ok()?.or(state.deleted_value(id, value_id).ok()?)?;
         let value = keys::open_sealed(&self.core.ring, state, record, value_id, &sealed).ok()?;
         Some(value.expose().to_vec())
     }

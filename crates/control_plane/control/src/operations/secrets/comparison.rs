@@ -85,7 +85,8 @@ impl<'a> Comparer<'a> {
 
     pub(super) fn has_written(&self, id: SecretId, record: &SecretRecord, version: Version) -> bool {
         let writer = self.caller.principal();
-        record.version(version).is_some_and(|entry| value_ids::is_written_by(self.state, entry.value_id, id, writer))
+        let entry = self.state.version(id, record, version).ok().flatten();
+        entry.is_some_and(|entry| value_ids::is_written_by(self.state, entry.value_id, id, writer))
     }
 
     /// Decrypts a version for a comparison, if the caller may read the secret.
@@ -94,7 +95,7 @@ impl<'a> Comparer<'a> {
     }
 
     fn open_unchecked(&self, id: SecretId, record: &SecretRecord, version: Version) -> Option<seal::Plaintext> {
-        keys::open_value(self.core, self.state, id, record, record.version(version)?.value_id).ok()
+        keys::open_value(self.core, self.state, id, record, &self.state.version(id, record, version).ok()??).ok()
     }
 
     /// Returns the current version or the rollout's candidate if it already has this value.
@@ -136,7 +137,7 @@ impl<'a> Comparer<'a> {
     /// cannot be told for a caller who may not read, so any write of theirs counts.
     pub(super) fn may_undo_change(&self, id: SecretId, record: &SecretRecord) -> bool {
         let is_own = if self.may_read(id, record) { value_ids::is_imported_by } else { value_ids::is_written_by };
-        let served = self.state.served_version(id, record).ok().and_then(|served| record.version(served));
+        let served = self.state.served_version(id, record).ok().and_then(|served| record.inline_entry(served));
         !served.is_some_and(|entry| is_own(self.state, entry.value_id, id, self.caller.principal()))
     }
 
@@ -150,7 +151,13 @@ impl<'a> Comparer<'a> {
         };
         let has_value = |version| self.open_unchecked(id, record, version).is_some_and(|old| old.expose() == value);
 
-        record.versions.iter().map(|entry| entry.version).filter(is_known).any(has_value)
+        self.state
+            .versions(id, record)
+            .unwrap_or_default()
+            .iter()
+            .map(|entry| entry.version)
+            .filter(is_known)
+            .any(has_value)
             && !self.state.served_version(id, record).is_ok_and(has_value)
     }
 

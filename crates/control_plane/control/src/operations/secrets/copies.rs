@@ -44,7 +44,7 @@ fn seal_copy(
 ) -> Result<CopiedSecret, ApiError> {
     let current = record.current_entry().ok_or_else(|| broken("a secret's current version is missing"))?;
     let id = SecretId::from_bytes(core.entropy.id());
-    let plaintext = keys::open_value(core, state, source, record, current.value_id)?;
+    let plaintext = keys::open_value(core, state, source, record, current)?;
     let location = SecretLocation { store, secret: id, name };
 
     // Use a fully random value id, so that the caller is not recorded as the value's writer. A writer is told whether a

@@ -129,8 +129,8 @@ fn unless_zero(ms: u64) -> Option<u64> {
 /// Decrypts every version of a secret, and returns the edit that marks it as a JSON object.
 fn plan_mark(core: &Core, state: &State, secret: &ResolvedSecret) -> Result<SecretEdit, ApiError> {
     let mut non_objects = BTreeSet::new();
-    for entry in &secret.record.versions {
-        let value = keys::open_value(core, state, secret.id, &secret.record, entry.value_id)?;
+    for entry in state.versions(secret.id, &secret.record)? {
+        let value = keys::open_value(core, state, secret.id, &secret.record, &entry)?;
         if Fields::parse(value.expose()).is_err() {
             non_objects.insert(entry.version);
         }

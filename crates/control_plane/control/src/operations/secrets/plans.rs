@@ -90,7 +90,7 @@ pub(super) fn describe_target(
     let Some((id, record)) = found else { return Ok(note) };
 
     let served = state.served_version(id, record)?;
-    note.old_tag = record.version(served).map_or(0, |entry| entry.value_id.tag());
+    note.old_tag = record.inline_entry(served).map_or(0, |entry| entry.value_id.tag());
     note.shared = record.store != store;
     if !note.shared {
         note.old_version = served.get();

@@ -321,7 +321,7 @@ impl Promotion {
         let mut open = |source: &BoundSecret| {
             let current =
                 source.record.current_entry().ok_or_else(|| broken("a secret's current version is missing"))?;
-            let value = keys::open_value(core, state, source.id, &source.record, current.value_id)?;
+            let value = keys::open_value(core, state, source.id, &source.record, current)?;
             bytes += value.expose().len();
             if bytes > copies::BYTES_MAX {
                 return Err(FieldError::too_large("variables", "have more than 4 MiB of values: copy fewer").into());

@@ -47,7 +47,7 @@ async fn read_variables(
             && state.is_plain(id)
         {
             let current = record.current_entry().ok_or_else(|| broken("a secret's current version is missing"))?;
-            let value = keys::open_value(&core, state, id, &record, current.value_id)?.expose().to_vec();
+            let value = keys::open_value(&core, state, id, &record, current)?.expose().to_vec();
             variables.push(v1::Variable {
                 id: id.to_string(),
                 name: record.name.to_string(),

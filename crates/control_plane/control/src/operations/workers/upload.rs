@@ -312,8 +312,8 @@ impl Planner<'_> {
         {
             // A value that was deleted by force stays a broken binding.
             let Some(record) = state.secret(store, secret)? else { continue };
-            let Some(entry) = record.version(version) else { continue };
-            let value = keys::open_value(core, state, secret, &record, entry.value_id)?;
+            let Some(entry) = state.version(secret, &record, version)? else { continue };
+            let value = keys::open_value(core, state, secret, &record, &entry)?;
             values.push((name.to_owned(), Zeroizing::new(value.expose().to_vec())));
         }
         if values.is_empty() {
@@ -371,8 +371,7 @@ impl Planner<'_> {
     fn find_equal_value(&self, binding: &str, value: &[u8]) -> Option<WorkerTarget> {
         let (_, (store, secret, version)) = self.newest.as_ref()?.own_values().find(|(name, _)| *name == binding)?;
         let record = self.state.secret(store, secret).ok()??;
-        let plaintext =
-            keys::open_value(self.core, self.state, secret, &record, record.version(version)?.value_id).ok()?;
+        let plaintext = keys::open_value(self.core, self.state, secret, &record, record.inline_entry(version)?).ok()?;
 
         let is_unchanged = plaintext.expose() == value && version == record.current;
         is_unchanged.then_some(WorkerTarget::OwnSecret { store, secret, version })

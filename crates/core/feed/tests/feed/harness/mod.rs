@@ -72,7 +72,7 @@ pub fn anchor() -> Anchor {
 pub fn value_key(number: u64) -> Key {
     let mut id = [0; 16];
     id[8..].copy_from_slice(&number.to_be_bytes());
-    TypedKey::Value { secret: SecretId::from_bytes(id), value: ValueId::from_bytes(id) }.encode()
+    TypedKey::Value { secret: SecretId::from_bytes(id), slot: state::ValueSlot::Id(ValueId::from_bytes(id)) }.encode()
 }
 
 pub fn put(number: u64, content: impl Into<Vec<u8>>) -> Change {

@@ -174,8 +174,8 @@ fn snapshot_of(cluster: &TestCluster, held: u64, args: &mut Args<'_>) -> Result<
     let mut chunks: Vec<SnapshotChunk> = (0..cut.chunks()).filter_map(|index| cut.make_chunk(index)).collect();
 
     // The edge reuses the buckets that it already has, so omit one that has changed.
-    let changed =
-        |bucket: &u16| before.bucket_hashes()[usize::from(*bucket)] != state.bucket_hashes()[usize::from(*bucket)];
+    let [old, new] = [before.buckets().hashes(), state.buckets().hashes()];
+    let changed = |bucket: &u16| old[usize::from(*bucket)] != new[usize::from(*bucket)];
     let lacking = move |chunk: &SnapshotChunk| buckets(chunk).into_iter().find(changed);
 
     match defect {

@@ -9,7 +9,7 @@
 
 use super::{
     growth::{AccountGrowth, SecretGrowth},
-    measure_stored_version,
+    measure_versions,
 };
 use crate::{
     CommandBody, Reason, State, TypedKey,
@@ -73,10 +73,8 @@ fn update_secret(view: &mut View<'_>, growth: &SecretGrowth, exceeded: Option<&R
 fn find_secret_limit(state: &State, growth: &SecretGrowth) -> Result<u64, Halt> {
     let Some(record) = state.secret(growth.store, growth.secret)? else { return Ok(0) };
 
-    let mut largest = 0;
-    for entry in &record.versions {
-        largest = largest.max(measure_stored_version(state, growth.secret, entry.value_id)?);
-    }
+    let sizes = measure_versions(state, growth.secret, &record)?;
+    let largest = sizes.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
     Ok(largest + REPLACEMENT_GROWTH_MAX)
 }
 

@@ -12,11 +12,12 @@ use types::{SecretId, StoreId, ValueId};
 
 use super::deks;
 use crate::{
-    Reason, ReplyBody, ResealCursor, ResealStep, ResealedValue,
+    Prefix, Reason, ReplyBody, ResealCursor, ResealStep, ResealedValue, ValueSlot,
     apply::{Halt, Verdict, View, reject},
-    key,
+    key::{self, RecordKey},
     limits::ITEMS_MAX,
-    record::{ResealRecord, SecretRecord, ValueRecord},
+    propagated::decode_value,
+    record::{ResealRecord, ValueRecord, VersionEntry},
 };
 
 /// Starts the cluster-wide reseal job. A job that is already running is left to continue. If data keys were replaced
@@ -84,42 +85,64 @@ fn replace_value(view: &mut View<'_>, step: &ResealStep, resealed: &ResealedValu
     let value = resealed.value.value_id;
 
     let is_old = |record: &ValueRecord| record.dek == resealed.replaces;
-    let live = view.read(key::Value { secret, value })?.filter(is_old);
+    let mut live = Vec::new();
+    for slot in find_slots(view, secret, value)? {
+        live.extend(view.read(key::Value { secret, slot })?.filter(is_old).map(|record| (slot, record)));
+    }
     let deleted = view.read(key::DeletedValue { secret, value })?.filter(is_old);
-    let Some(old) = live.as_ref().or(deleted.as_ref()) else { return Ok(false) };
+    let Some(old) = live.first().map(|(_, record)| record).or(deleted.as_ref()) else { return Ok(false) };
 
-    let owner = find_owner(view, step.store, secret, value)?.filter(|owner| owner.account == step.account);
-    let Some(entry) = owner.iter().flat_map(|owner| &owner.versions).find(|entry| entry.value_id == value) else {
-        return reject(Reason::NoSecret { secret });
-    };
+    let Some(entry) = find_entry(view, step, secret, value)? else { return reject(Reason::NoSecret { secret }) };
     if new.sealed.plaintext_len() != old.sealed.plaintext_len() {
         return reject(Reason::ResealChangesValue { secret });
     }
     deks::count_use(view, step.account, step.store, new)?;
 
     if new.domain != old.domain {
-        let mut origin = view.state.origin(secret, entry, &old.domain)?;
+        let mut origin = view.state.origin(secret, &entry, &old.domain)?;
         origin.add_domain(&new.domain, view.time);
         view.put(key::Origin { secret, value }, &origin);
     }
 
-    let record = ValueRecord { secret, dek: new.dek, domain: new.domain.clone(), sealed: new.sealed.clone() };
-    if live.is_some() {
-        view.put(key::Value { secret, value }, &record);
+    let replace =
+        |old: ValueRecord| ValueRecord { dek: new.dek, domain: new.domain.clone(), sealed: new.sealed.clone(), ..old };
+    for (slot, old) in live {
+        view.put(key::Value { secret, slot }, &replace(old));
     }
-    if deleted.is_some() {
-        view.put(key::DeletedValue { secret, value }, &record);
+    if let Some(old) = deleted {
+        view.put(key::DeletedValue { secret, value }, &replace(old));
     }
     Ok(true)
 }
 
-/// Finds the secret record that has `value` among its versions: either the live secret, or the copy kept for undelete.
-fn find_owner(view: &View<'_>, store: StoreId, secret: SecretId, value: ValueId) -> Result<Option<SecretRecord>, Halt> {
-    let lists_value = |record: &SecretRecord| record.versions.iter().any(|entry| entry.value_id == value);
-    match view.read(key::Secret { store, secret })?.filter(lists_value) {
-        Some(record) => Ok(Some(record)),
-        None => Ok(view.read(key::Deleted { store, secret })?.map(|deleted| deleted.secret)),
+/// Lists the slots in which a value may be.
+fn find_slots(view: &View<'_>, secret: SecretId, value: ValueId) -> Result<Vec<ValueSlot>, Halt> {
+    let mut slots = vec![ValueSlot::Id(value)];
+    for (key, content) in view.state.scan(&Prefix::values(secret)) {
+        if decode_value(key, content.as_bytes())?.details.is_some_and(|details| details.value_id == value) {
+            slots.extend(key.decode().ok().and_then(key::Value::from_typed).map(|key| key.slot));
+        }
     }
+    Ok(slots)
+}
+
+/// Finds the version that has `value`, in the live secret or else in the copy kept for undelete. Returns `None` if the
+/// secret is not in the step's account and store.
+fn find_entry(
+    view: &View<'_>,
+    step: &ResealStep,
+    secret: SecretId,
+    value: ValueId,
+) -> Result<Option<VersionEntry>, Halt> {
+    let live = view.read(key::Secret { store: step.store, secret })?;
+    let deleted = view.read(key::Deleted { store: step.store, secret })?.map(|deleted| deleted.secret);
+
+    for record in live.iter().chain(&deleted).filter(|record| record.account == step.account) {
+        if let Some(entry) = view.list_versions(secret, record)?.into_iter().find(|entry| entry.value_id == value) {
+            return Ok(Some(entry));
+        }
+    }
+    Ok(None)
 }
 
 /// Deletes a batch of the data keys that a reseal has left unused, and finishes the job once all of them are deleted.

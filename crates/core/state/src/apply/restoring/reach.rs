@@ -181,18 +181,21 @@ pub(super) fn restart_reseal(view: &mut View<'_>, before: &State) -> Verdict<()>
     }
     for key::Deleted { store, secret } in list_keys(state, Keyspace::Deleted) {
         let domain = state.domain_of_store(store)?;
-        for entry in view.read(key::Deleted { store, secret })?.into_iter().flat_map(|record| record.secret.versions) {
+        for entry in
+            view.read(key::Deleted { store, secret })?.into_iter().flat_map(|record| record.secret.inline_versions)
+        {
             is_needed |= state.deleted_value(secret, entry.value_id)?.is_some_and(|value| value.domain != domain);
         }
     }
     for key::Secret { store, secret } in list_keys(state, Keyspace::Secret) {
         let domain = state.domain_of_store(store)?;
-        for entry in state.secret(store, secret)?.into_iter().flat_map(|record| record.versions) {
-            let Some(value) = state.value(secret, entry.value_id)? else { continue };
+        let Some(record) = state.secret(store, secret)? else { continue };
+        for entry in state.versions(secret, &record)? {
+            let Some(value) = state.value(secret, &entry)? else { continue };
             is_needed |= value.domain != domain;
 
             // An edge of the former domain could decrypt the value too.
-            if let Some(old) = before.value(secret, entry.value_id)?.filter(|old| old.domain != value.domain) {
+            if let Some(old) = before.value(secret, &entry)?.filter(|old| old.domain != value.domain) {
                 let mut origin = before.origin(secret, &entry, &old.domain)?;
                 origin.add_domain(&value.domain, before.last_time());
                 view.put(key::Origin { secret, value: entry.value_id }, &origin);

@@ -9,7 +9,7 @@ use crate::{
     Feature, Keyspace, Prefix, State,
     apply::{
         Verdict, View, byte_limits, rotators,
-        secrets::{SecretRef, deleted, reminders},
+        secrets::{SecretRef, deleted, reminders, separation},
         workers,
     },
     key,
@@ -19,11 +19,14 @@ use crate::{
 /// The author of the versions that only the replica has.
 const UNKNOWN_AUTHOR: &str = "unknown";
 
-/// Removes what is marked as deleting, so that no job is needed.
+/// Removes what is marked as deleting, and with it the jobs. Only the conversion of versions starts again.
 pub(super) fn finish_deletions(view: &mut View<'_>) -> Verdict<()> {
     let state = view.state;
     for key::Job { job } in list_keys(state, Keyspace::Job) {
         view.delete(key::Job { job });
+    }
+    if state.supports(Feature::SeparateVersions)? {
+        separation::start(view)?;
     }
 
     for key::Secret { store, secret } in list_keys(state, Keyspace::Secret) {
@@ -32,8 +35,8 @@ pub(super) fn finish_deletions(view: &mut View<'_>) -> Verdict<()> {
             continue;
         }
 
-        for entry in &record.versions {
-            view.delete(key::Value { secret, value: entry.value_id });
+        for entry in state.versions(secret, &record)? {
+            view.delete(key::Value { secret, slot: record.slot_of(&entry) });
         }
         if state.secret_id(store, &record.name)? == Some(secret) {
             view.delete(key::SecretName { store, name: record.name });
@@ -74,7 +77,7 @@ pub(super) fn prune_trash(view: &mut View<'_>, before: &State) -> Verdict<()> {
         let Some(record) = view.read(key::Deleted { store, secret })? else { continue };
         let at = SecretRef { account: record.secret.account, store, secret };
         let mut is_readable = true;
-        for entry in &record.secret.versions {
+        for entry in &record.secret.inline_versions {
             let value = state.deleted_value(secret, entry.value_id)?;
             is_readable &= value.is_some_and(|value| view.has(key::Dek { account: at.account, dek: value.dek }));
         }

@@ -61,7 +61,7 @@ pub(crate) fn retry(
     let record = secrets::find_secret(view, at)?;
     let version = version.unwrap_or(record.newest);
     let dropped = match view.read(key::Dropped { secret: at.secret, version })? {
-        Some(dropped) if record.version(version).is_some() => dropped,
+        Some(dropped) if view.has_version(at.secret, &record, version) => dropped,
         _ => return reject(Reason::NothingToRetry { secret: record.name, version }),
     };
 
@@ -76,7 +76,8 @@ pub(crate) fn retry(
         if secret == at.secret || other.rollout.is_none() || other.rollout != dropped.rollout {
             continue;
         }
-        let has_version = |sibling: &SecretRecord| sibling.newest == version && sibling.version(version).is_some();
+        let has_version =
+            |sibling: &SecretRecord| sibling.newest == version && view.has_version(secret, sibling, version);
         if view.live_secret(at.store, secret)?.as_ref().is_some_and(has_version) {
             values.push((secret, version));
         } else if let Some(kept) = view.state.deleted_secret(at.store, secret)?

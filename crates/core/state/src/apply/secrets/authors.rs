@@ -17,8 +17,8 @@ pub(crate) fn note_newest(view: &mut View<'_>, secret: SecretId, record: &Secret
         && view.supports(Feature::VersionAuthors)?
     {
         // A run is a range of consecutive versions by one author. Drop the runs whose versions have all been deleted.
-        let mut runs: Vec<_> =
-            record.versions.iter().filter_map(|entry| known.find_run(entry.version)).cloned().collect();
+        let versions = view.list_versions(secret, record)?;
+        let mut runs: Vec<_> = versions.iter().filter_map(|entry| known.find_run(entry.version)).cloned().collect();
         runs.dedup();
         runs.push((record.newest, author.clone()));
         view.put(key::Authors { secret }, &AuthorsRecord { runs });

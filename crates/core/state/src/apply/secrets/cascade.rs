@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use types::{AccountId, SecretId, StoreId, UnixMillis};
 
-use super::{SecretRef, deleted, find_secret, readers, reminders, trash::Trash, versions};
+use super::{SecretRef, deleted, find_secret, readers, reminders, separation, trash::Trash, versions};
 use crate::{
     Feature, JobId, List, Optional, Prefix, Reason, RecordError, ReplyBody, State, TypedKey,
     apply::{
@@ -222,6 +222,7 @@ fn clear_records(view: &mut View<'_>, record: JobRecord) -> Result<Option<JobRec
             (!secrets.is_empty()).then_some(JobKind::ClearSecrets { store, secrets })
         }
         JobKind::TrimVersions { store, after } => versions::trim_store(view, store, after)?,
+        JobKind::SeparateVersions { after } => separation::step(view, after)?,
     };
     Ok(kind.map(|kind| JobRecord { account: record.account, kind }))
 }
@@ -253,7 +254,7 @@ fn remove_secret(
     let key = key::Secret { store, secret };
     let Some(record) = view.read(key.clone())? else { return Ok(true) };
 
-    let changes = record.versions.len() + 2 + usize::from(view.has(key::Destroyed { secret }));
+    let changes = record.count_versions() + 2 + usize::from(view.has(key::Destroyed { secret }));
     // A per-Worker secret with many versions can slightly exceed the budget of a whole step, so always allow the first
     // secret of a step.
     if changes > *budget && *budget < STEP_CHANGES_MAX {
@@ -264,8 +265,8 @@ fn remove_secret(
     if !record.deleting {
         release_secret(view, SecretRef { account: record.account, store, secret }, &record, trash)?;
     }
-    for version in &record.versions {
-        view.delete(key::Value { secret, value: version.value_id });
+    for entry in view.list_versions(secret, &record)? {
+        view.delete(key::Value { secret, slot: record.slot_of(&entry) });
     }
     view.delete(key);
     view.delete(key::Destroyed { secret });
@@ -297,14 +298,14 @@ fn release_secret(
         readers::forget(view, at.store, at.secret);
     }
 
-    let mut copy = record.clone();
+    let mut copy = view.inline_all_versions(at.secret, record)?;
     copy.extras.changed = view.make_stamp()?;
     if rollouts::preempt(view, at, RolloutEnd::Deleted)?
         && let Some(candidate) = copy.candidate.take()
         && !dropped::retain(view, at, candidate)?
         && !copy.is_provisional()
     {
-        copy.versions.retain(|entry| entry.version != candidate);
+        copy.inline_versions.retain(|entry| entry.version != candidate);
     }
 
     if let Some(trash) = trash {

@@ -11,7 +11,7 @@ use super::{SecretRef, find_secret, json_objects, variables};
 use crate::{
     AuditChange, AuditValue, CopiedSecret, Feature, GrantScope, Modifier, NewDek, NewSecret, Reason, ReplyBody, Right,
     SealedInput, StoreWrite,
-    apply::{Halt, Identity, Verdict, View, gate, keys::domains, places, reject, secrets},
+    apply::{Identity, Verdict, View, gate, keys::domains, places, reject, secrets},
     audit::fields::ObjectKind,
     key,
     record::{SecretRecord, VersionRef},
@@ -170,7 +170,7 @@ fn inherit_origin(
     copy: SecretId,
     value: &SealedInput,
 ) -> Verdict<()> {
-    let Some(entry) = record.version(version) else {
+    let Some(entry) = view.version(source, record, version)? else {
         return reject(Reason::CopiedVersionGone { version, secret: record.name.clone() });
     };
 
@@ -180,9 +180,8 @@ fn inherit_origin(
     }
 
     if view.supports(Feature::KekRotation)? {
-        let sealed = view.read(key::Value { secret: source, value: entry.value_id })?;
-        let sealed = sealed.ok_or(Halt::Broken { what: "a version refers to a missing value" })?;
-        let mut origin = view.state.origin(source, entry, &sealed.domain)?;
+        let sealed = view.value(source, record, &entry)?;
+        let mut origin = view.state.origin(source, &entry, &sealed.domain)?;
         origin.add_domain(&value.domain, view.time);
         view.put(key::Origin { secret: copy, value: value.value_id }, &origin);
     }

@@ -25,7 +25,7 @@ use crate::{
 /// Destroys the copy of a deleted secret. Returns how many records it had.
 pub(crate) fn destroy(view: &mut View<'_>, store: StoreId, secret: SecretId) -> Result<usize, Halt> {
     let Some(record) = view.read(key::Deleted { store, secret })? else { return Ok(1) };
-    for entry in &record.secret.versions {
+    for entry in &record.secret.inline_versions {
         view.delete(key::DeletedValue { secret, value: entry.value_id });
     }
 
@@ -39,7 +39,7 @@ pub(crate) fn destroy(view: &mut View<'_>, store: StoreId, secret: SecretId) -> 
 
     forget_secret(view, store, secret)?;
     forget_store(view, account, store);
-    Ok(record.secret.versions.len() + 3)
+    Ok(record.secret.inline_versions.len() + 3)
 }
 
 /// Deletes a secret's settings. Does nothing while the secret exists or can still be undeleted.
@@ -175,16 +175,13 @@ pub(crate) fn undelete(view: &mut View<'_>, at: SecretRef) -> Verdict<ReplyBody>
         view.put(key::StoreDeletion { store }, &deletion);
     }
 
-    for entry in &record.secret.versions {
-        view.copy_record(
-            key::DeletedValue { secret, value: entry.value_id },
-            key::Value { secret, value: entry.value_id },
-        );
+    let mut restored = SecretRecord { modified: view.time, ..record.secret };
+    super::choose_form(view, secret, &mut restored)?;
+    for entry in &restored.inline_versions {
+        view.copy_value(&TypedKey::DeletedValue { secret, value: entry.value_id }.encode(), secret, &restored, entry);
     }
-
     view.copy_record(key::DeletedDestroyed { secret }, key::Destroyed { secret });
 
-    let mut restored = SecretRecord { modified: view.time, ..record.secret };
     if restored.extras.provisional.take().is_some() {
         view.delete(key::Dropped { secret, version: restored.current });
     }
@@ -223,7 +220,7 @@ pub(crate) fn destroy_secret_or_version(
     if version == record.current {
         return reject(Reason::VersionIsCurrent { version, secret: record.name.clone() });
     }
-    if record.version(version).is_none() {
+    if !view.has_version(at.secret, &record, version) {
         return reject(Reason::NoVersion { secret: record.name.clone(), version });
     }
 

@@ -153,7 +153,9 @@ fn put_version(view: &mut View<'_>, value: VersionRef, ingredients: BTreeSet<Ver
 
     let mut record = take(view, store, secret)?;
     record.versions.insert(version, ingredients);
-    record.versions.retain(|version, ingredients| owner.version(*version).is_some() && !ingredients.is_empty());
+    record
+        .versions
+        .retain(|version, ingredients| view.has_version(secret, &owner, *version) && !ingredients.is_empty());
 
     // Forget the oldest versions if there is no room, but none that is or was just served.
     let is_needed = |version| [Some(owner.current), owner.previous, owner.candidate].contains(&Some(version));

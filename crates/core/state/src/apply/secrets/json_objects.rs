@@ -145,11 +145,11 @@ pub(crate) fn inherit_origin(
     record: &SecretRecord,
     merged: &SealedInput,
 ) -> Result<(), Halt> {
-    let Some(base) = find_base(view).and_then(|base| record.version(base)) else { return Ok(()) };
-    let sealed = view.read(key::Value { secret: at.secret, value: base.value_id })?;
-    let sealed = sealed.ok_or(Halt::Broken { what: "a version refers to a missing value" })?;
+    let Some(base) = find_base(view) else { return Ok(()) };
+    let Some(base) = view.version(at.secret, record, base)? else { return Ok(()) };
+    let sealed = view.value(at.secret, record, &base)?;
 
-    let mut origin = view.state.origin(at.secret, base, &sealed.domain)?;
+    let mut origin = view.state.origin(at.secret, &base, &sealed.domain)?;
     origin.add_domain(&merged.domain, view.time);
     view.put(key::Origin { secret: at.secret, value: merged.value_id }, &origin);
     Ok(())

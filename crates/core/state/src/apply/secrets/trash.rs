@@ -76,6 +76,7 @@ impl Trash {
         })
     }
 
+    /// `record` must have all its versions inline.
     pub(crate) fn keep_secret(
         &mut self,
         view: &mut View<'_>,
@@ -85,13 +86,13 @@ impl Trash {
     ) -> Result<(), Halt> {
         let Some(limits) = self.limits else { return Ok(()) };
         let SecretRef { account, store, secret } = at;
-        let Some((copy, bytes)) = trim_to_fit(view, secret, record, limits) else {
+        let Some((copy, bytes)) = trim_to_fit(view, secret, record, limits)? else {
             return self.report_destruction(view, secret, record);
         };
 
-        for entry in &copy.versions {
-            let value = entry.value_id;
-            view.copy_record(key::Value { secret, value }, key::DeletedValue { secret, value });
+        for entry in &copy.inline_versions {
+            let value = view.stored_value(secret, entry)?.map(<[u8]>::to_vec);
+            view.put_stored(&TypedKey::DeletedValue { secret, value: entry.value_id }.encode(), value.as_deref());
         }
         view.copy_record(key::Destroyed { secret }, key::DeletedDestroyed { secret });
 
@@ -202,7 +203,7 @@ fn trim_to_fit(
     secret: SecretId,
     record: &SecretRecord,
     limits: Limits,
-) -> Option<(SecretRecord, u64)> {
+) -> Result<Option<(SecretRecord, u64)>, Halt> {
     // Without a limit on their number, the limit on bytes must also bound the records of tiny values.
     let own_bytes = if limits.undelete_secrets == UNDELETE_SECRETS_UNLIMITED {
         DELETED_SECRET_BYTES + record.comment.as_str().len()
@@ -210,18 +211,21 @@ fn trim_to_fit(
         0
     };
     let measure = |copy: &SecretRecord| {
-        let keys = copy.versions.iter().map(|entry| TypedKey::Value { secret, value: entry.value_id }.encode());
-        (own_bytes + keys.filter_map(|key| view.stored(&key)).map(<[u8]>::len).sum::<usize>()) as u64
+        let mut bytes = own_bytes;
+        for entry in &copy.inline_versions {
+            bytes += view.stored_value(secret, entry)?.map_or(0, <[u8]>::len);
+        }
+        Ok::<_, Halt>(bytes as u64)
     };
 
     let mut copy = SecretRecord { deleting: false, ..record.clone() };
-    let mut bytes = measure(&copy);
+    let mut bytes = measure(&copy)?;
     if bytes > limits.undelete_bytes {
-        copy.versions.retain(|entry| entry.version == record.current || Some(entry.version) == record.previous);
-        copy.candidate = copy.candidate.filter(|candidate| copy.version(*candidate).is_some());
-        bytes = measure(&copy);
+        copy.inline_versions.retain(|entry| entry.version == record.current || Some(entry.version) == record.previous);
+        copy.candidate = copy.candidate.filter(|candidate| copy.inline_entry(*candidate).is_some());
+        bytes = measure(&copy)?;
     }
-    (bytes <= limits.undelete_bytes).then_some((copy, bytes))
+    Ok((bytes <= limits.undelete_bytes).then_some((copy, bytes)))
 }
 
 /// Adds to what a store and its account have in the trash.
@@ -285,6 +289,7 @@ impl State {
         for secret in secrets.map_or_else(list_all, <[SecretId]>::to_vec) {
             if let Some(record) = view.live_secret(store, secret)? {
                 count += 1;
+                let record = view.inline_all_versions(secret, &record)?;
                 trash.keep_secret(&mut view, SecretRef { account, store, secret }, &record, Reminder::default())?;
                 view.other_effects.clear();
             }

@@ -114,7 +114,7 @@ fn choose_step(
 
     // A dropped candidate has never been current everywhere, and may have failed its rollout.
     let version = before.version;
-    let is_kept = live.version(version).is_some() && !view.has(key::Dropped { secret, version });
+    let is_kept = view.has_version(secret, &live, version) && !view.has(key::Dropped { secret, version });
     Ok(Some(if is_kept { Ok(Step::Restore(before)) } else { Err(Obstacle::Gone) }))
 }
 

@@ -84,8 +84,11 @@ fn trim_deleted(view: &mut View<'_>, store: StoreId, secret: SecretId) -> Result
     for entry in &excess {
         let value = entry.value_id;
         freed += view.stored(&TypedKey::DeletedValue { secret, value }.encode()).map_or(0, <[u8]>::len) as u64;
-        view.delete(key::DeletedValue { secret, value });
-        record.secret.versions.retain(|other| other.version != entry.version);
+        record.secret.inline_versions.retain(|other| other.version != entry.version);
+        // A command that was sent twice, long apart, gives two versions the same value.
+        if record.secret.inline_versions.iter().all(|other| other.value_id != value) {
+            view.delete(key::DeletedValue { secret, value });
+        }
     }
 
     // A reseal into another key domain may have changed the sizes since they were counted.
@@ -143,20 +146,26 @@ fn list_excess(
     replaced: Option<Version>,
 ) -> Result<Vec<VersionEntry>, Halt> {
     let mut excess = Vec::new();
-    if record.versions.len() <= limit.min(DROPPED_MAX) {
+    if record.count_versions() <= limit.min(DROPPED_MAX) {
         return Ok(excess);
     }
 
-    let needed = list_needed(view, secret, record)?;
     let all = Prefix::dropped(secret);
     let mut dropped: BTreeSet<Version> = view.state.keys_of::<key::Dropped>(&all).map(|key| key.version).collect();
     // Include the candidate that this command has just dropped, because `view.state` does not list it yet.
     dropped.extend(replaced.filter(|version| view.has(key::Dropped { secret, version: *version })));
 
-    for (is_dropped, max) in [(true, DROPPED_MAX), (false, limit)] {
-        let counted = record.versions.iter().filter(|entry| dropped.contains(&entry.version) == is_dropped);
-        let count = counted.clone().count().saturating_sub(max);
-        excess.extend(counted.filter(|entry| !needed.contains(&entry.version)).take(count));
+    dropped.retain(|version| view.has_version(secret, record, *version));
+
+    let ordinary = record.count_versions() - dropped.len();
+    for (is_dropped, count) in
+        [(true, dropped.len().saturating_sub(DROPPED_MAX)), (false, ordinary.saturating_sub(limit))]
+    {
+        if count > 0 {
+            let needed = list_needed(view, secret, record)?;
+            let may_go = |version| dropped.contains(&version) == is_dropped && !needed.contains(&version);
+            excess.append(&mut view.list_oldest_versions(secret, record, count, may_go)?);
+        }
     }
     Ok(excess)
 }
@@ -176,8 +185,7 @@ fn list_needed(view: &View<'_>, secret: SecretId, record: &SecretRecord) -> Resu
 
 fn remove_entries(view: &mut View<'_>, secret: SecretId, record: &mut SecretRecord, entries: &[VersionEntry]) -> usize {
     for entry in entries {
-        view.delete(key::Value { secret, value: entry.value_id });
-        record.versions.retain(|other| other.version != entry.version);
+        view.remove_version(secret, record, entry);
     }
     entries.len()
 }
@@ -189,7 +197,7 @@ pub(crate) fn destroy(
     record: &mut SecretRecord,
     version: Version,
 ) -> Result<(), Halt> {
-    let Some(entry) = record.version(version).copied() else { return Ok(()) };
+    let Some(entry) = view.version(secret, record, version)? else { return Ok(()) };
     remove_entries(view, secret, record, &[entry]);
 
     if view.supports(Feature::VersionLimits)? {

@@ -203,20 +203,18 @@ fn drop_values(
     budget: &mut usize,
 ) -> Result<(), Halt> {
     let pointed = [Some(record.current), record.previous, record.candidate];
-    let is_unused = |version: &Version| {
-        Some(version) < named.last() && !named.contains(version) && !pointed.contains(&Some(*version))
+    let is_unused = |version: Version| {
+        Some(&version) < named.last() && !named.contains(&version) && !pointed.contains(&Some(version))
     };
-    let unused: Vec<_> =
-        record.versions.iter().filter(|entry| is_unused(&entry.version)).take(*budget).copied().collect();
+    let unused = view.list_oldest_versions(at.secret, &record, *budget, is_unused)?;
     if unused.is_empty() {
         return Ok(());
     }
     *budget -= unused.len();
 
     for entry in &unused {
-        view.delete(key::Value { secret: at.secret, value: entry.value_id });
+        view.remove_version(at.secret, &mut record, entry);
     }
-    record.versions.retain(|entry| !unused.contains(entry));
     view.put_secret(at.secret, &mut record)
 }
 
@@ -224,11 +222,11 @@ fn drop_values(
 pub(crate) fn measure_values(view: &View<'_>, kept: &Versions) -> Result<u64, Halt> {
     let mut bytes = 0;
     for ((store, secret), named) in list_named_values(kept) {
-        let entries = view.live_secret(store, secret)?.map(|record| record.versions).unwrap_or_default();
-        for entry in entries.iter().filter(|entry| named.contains(&entry.version)) {
-            bytes += view
-                .stored(&TypedKey::Value { secret, value: entry.value_id }.encode())
-                .map_or(0, |value| value.len() as u64);
+        let Some(record) = view.live_secret(store, secret)? else { continue };
+        for version in named {
+            if let Some(entry) = view.version(secret, &record, version)? {
+                bytes += view.stored_value(secret, &entry)?.map_or(0, |value| value.len() as u64);
+            }
         }
     }
     Ok(bytes)

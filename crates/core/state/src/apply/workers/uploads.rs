@@ -176,7 +176,7 @@ pub(crate) fn check_secrets_exist(view: &View<'_>, bindings: &[&WorkerBinding]) 
                 return reject(Reason::BoundSecretDeleted { binding: shown(), secret: name.clone() });
             }
             (WorkerTarget::OwnSecret { version, .. }, record)
-                if record.as_ref().is_none_or(|record| record.version(*version).is_none()) =>
+                if record.as_ref().is_none_or(|record| !view.has_version(secret, record, *version)) =>
             {
                 return reject(Reason::OwnValueDeleted { binding: shown() });
             }

@@ -153,7 +153,10 @@ impl Model {
     fn list_served(&self, name: &str) -> Vec<String> {
         let record = self.fixture.state.secret(store("main"), secret(name)).unwrap().unwrap();
         let find_user = |version| {
-            self.named_users.get(&record.version(version).unwrap().value_id).map_or("owner", String::as_str).to_owned()
+            self.named_users
+                .get(&record.inline_entry(version).unwrap().value_id)
+                .map_or("owner", String::as_str)
+                .to_owned()
         };
         [record.current].into_iter().chain(record.candidate).map(find_user).collect()
     }
@@ -302,7 +305,7 @@ fn versions_of_a_user_outlive_the_version_limit_until_it_is_retired() {
     let limit = CommandBody::SetVersionLimit { account: account("acme"), store: store("main"), versions: 2 };
     model.fixture.root(limit).result.unwrap();
     let count_versions =
-        |model: &Model| model.fixture.state.secret(store("main"), secret("KEY")).unwrap().unwrap().versions.len();
+        |model: &Model| model.fixture.state.secret(store("main"), secret("KEY")).unwrap().unwrap().count_versions();
 
     for _ in 0..4 {
         model.fixture.root(change(RotatorChange::Rotate { is_leaked: false })).result.unwrap();

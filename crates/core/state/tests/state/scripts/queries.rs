@@ -9,15 +9,25 @@ use types::{NodeId, SecretScopes, UnixMillis, Version};
 use super::{Args, Failure, Script, holder};
 use crate::fixture::{account, count_session_records, dek, hash, secret, store};
 
+fn find_secret(
+    state: &state::State,
+    args: &mut Args<'_>,
+) -> Result<Option<(types::SecretId, state::record::SecretRecord)>, Failure> {
+    let store = store(&args.next()?);
+    let id = secret(&args.next()?);
+    Ok(state.secret(store, id)?.map(|record| (id, record)))
+}
+
 impl Script {
     /// Runs a query line. Returns `None` if the line is not a query.
     pub(super) fn run_query(&self, line: &Line, args: &mut Args<'_>) -> Result<Option<String>, Failure> {
         let state = &self.fixture.state;
         Ok(Some(match line.name.as_str() {
-            "secret" => match state.secret(store(&args.next()?), secret(&args.next()?))? {
+            "secret" => match find_secret(state, args)? {
                 None => "none".into(),
-                Some(record) => {
-                    let versions: Vec<_> = record.versions.iter().map(|entry| entry.version.get()).collect();
+                Some((id, record)) => {
+                    let versions: Vec<_> =
+                        state.versions(id, &record)?.iter().map(|entry| entry.version.get()).collect();
                     let kept = match versions.as_slice() {
                         [first, .., last] if versions.len() > 5 => {
                             format!("{first} to {last}, {} kept", versions.len())
@@ -117,7 +127,8 @@ impl Script {
             "deleted" => {
                 let page = state.deleted_secrets(store(&args.next()?), None, 100, |_| true)?;
                 let line = |(id, record): &(types::SecretId, state::record::DeletedRecord)| {
-                    let versions: Vec<_> = record.secret.versions.iter().map(|entry| entry.version.get()).collect();
+                    let versions: Vec<_> =
+                        record.secret.inline_versions.iter().map(|entry| entry.version.get()).collect();
                     let name = &record.secret.name;
                     let until = record.until.get();
                     format!(

@@ -237,8 +237,8 @@ impl Judge<'_> {
             let value = self.source.open_value(self.core, saved)?;
             // The candidate may be from an earlier attempt.
             let version = self.live.staged(*id)?.map_or(record.current, |staged| staged.version);
-            if let Some(entry) = record.version(version)
-                && keys::open_value(self.core, self.live, *id, record, entry.value_id)?.expose() == value.expose()
+            if let Some(entry) = record.inline_entry(version)
+                && keys::open_value(self.core, self.live, *id, record, entry)?.expose() == value.expose()
             {
                 return Ok((RecoveryAction::Unchanged, ""));
             }
@@ -287,9 +287,8 @@ impl Judge<'_> {
 
     fn find_doubt(&self, saved: &SavedSecret, existing: Existing<'_>) -> Result<Option<&'static str>, ApiError> {
         let Self { live, source, history, .. } = self;
-        let value = saved.current.value_id;
-        let is_deleted = live.deleted_value(saved.id, value)?.is_some();
-        let is_gone = live.value(saved.id, value)?.is_none() && !is_deleted;
+        let is_deleted = live.deleted_value(saved.id, saved.current.value_id)?.is_some();
+        let is_gone = live.value(saved.id, &saved.current)?.is_none() && !is_deleted;
         let limits = live.limits(source.record.account)?;
         let deletion_destroys =
             limits.undelete_window_ms == 0 || limits.undelete_secrets == 0 || limits.undelete_bytes == 0;
@@ -305,11 +304,9 @@ impl Judge<'_> {
         let is_skipped = |entry: &state::record::VersionEntry| {
             entry.created > source.state.last_time() && source.unreached.is_some_and(|at| entry.created <= at)
         };
+        let versions = existing.map_or(Ok(Vec::new()), |(id, record)| live.versions(*id, record))?;
         let doubts = [
-            (
-                existing.is_some_and(|(_, record)| record.versions.iter().any(is_skipped)),
-                "the log does not reach that time, and it had a newer value by then",
-            ),
+            (versions.iter().any(is_skipped), "the log does not reach that time, and it had a newer value by then"),
             (is_gone && !history.is_complete, "it may have been destroyed: the audit log has a gap"),
             (history.destroyed_names.contains(saved.record.name.as_str()), "a value of this name was destroyed"),
             (is_gone && history.has_new_version_limit, "a lower version limit may have removed it on purpose"),

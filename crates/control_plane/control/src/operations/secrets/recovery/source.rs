@@ -334,7 +334,7 @@ fn read_secrets(state: &State, store: StoreId, only: Option<&SecretName>) -> Res
         };
         let incomplete = || broken("a secret in the backup lacks its current value");
         let current = *record.current_entry().ok_or_else(incomplete)?;
-        let value = state.value(id, current.value_id)?.ok_or_else(incomplete)?;
+        let value = state.value(id, &current)?.ok_or_else(incomplete)?;
         secrets.push(SavedSecret { id, record, current, value });
     }
     secrets.sort_by(|one, other| one.record.name.cmp(&other.record.name));

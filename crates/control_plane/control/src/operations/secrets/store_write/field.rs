@@ -141,8 +141,8 @@ impl FieldEdit {
         let secret = update.found.id;
         let record = state.secret(store, secret)?.ok_or_else(|| broken("the secret to change is missing"))?;
         let base = state.staged(secret)?.map_or(record.current, |staged| staged.version);
-        let entry = record.version(base).ok_or_else(|| broken("the version to change is missing"))?;
-        let old = keys::open_value(core, state, secret, &record, entry.value_id)?;
+        let entry = record.inline_entry(base).ok_or_else(|| broken("the version to change is missing"))?;
+        let old = keys::open_value(core, state, secret, &record, entry)?;
 
         let text = std::str::from_utf8(&update.put.new.value)
             .map_err(|error| internal("a field's checked value is not UTF-8", &error))?;
