@@ -11,7 +11,7 @@ const RECORD_WEIGHT: u64 = 256;
 const BUSY: Threshold = Threshold { weight_min: 8 << 20, state_divisor: 4 };
 /// Applies instead for [`BURST_TICKS`] after a snapshot. At full speed, files would otherwise take a fifth of the CPU
 /// time. A log that was written this quickly also replays quickly, even on a slow machine.
-const BURST: Threshold = Threshold { weight_min: 32 << 20, ..BUSY };
+const BURST: Threshold = Threshold { weight_min: 48 << 20, ..BUSY };
 const BURST_TICKS: u32 = 10;
 /// The amount of log at which a snapshot is due on a voter that is idle or shutting down.
 const IDLE: Threshold = Threshold { weight_min: 1 << 20, state_divisor: 16 };

@@ -1,4 +1,4 @@
-//! Bounds the allocations per write and the memory per secret. The allocator counts for the whole process, so this file
+//! Bounds the allocations and reads per write, and the memory per secret. The allocator counts for the whole process, so this file
 //! has only one test.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -115,13 +115,18 @@ fn writes_stay_within_their_memory_budgets() {
     let bytes_per_secret = (stats.bytes_allocated - stats.bytes_deallocated) / SECRETS as usize;
     // A secret has four records: name, metadata, value and authors. In a large state it needs less memory, because more
     // records share each bucket, and the store's history, which takes 23 bytes for each secret here, is bounded.
-    assert!(bytes_per_secret <= 1275, "a secret takes {bytes_per_secret} bytes");
+    assert!(bytes_per_secret <= 1245, "a secret takes {bytes_per_secret} bytes");
 
     // Fill the version history first, so that each measured write also drops the oldest version.
     for _ in 0..VERSIONS_MAX {
         count_write(&mut fixture, 0);
     }
     let writes: Vec<_> = (0..WRITES).map(|_| count_write(&mut fixture, 0)).collect();
+
+    let command = set_value(&mut fixture, 0);
+    let index = LogIndex::new(fixture.state.applied_index().get() + 1);
+    let (_, reads) = state::trace_reads(|| fixture.state.apply(index, &command).unwrap());
+    assert!(reads.len() <= 28, "a write makes {} reads", reads.len());
 
     let average = |node: usize| {
         let calls: usize = writes.iter().map(|stats| stats[node].allocations + stats[node].reallocations).sum();
@@ -131,6 +136,6 @@ fn writes_stay_within_their_memory_budgets() {
     let at_edge = average(1);
 
     println!("a secret takes {bytes_per_secret} bytes, `apply` {at_control:?} and an edge {at_edge:?}");
-    assert!(at_control.0 <= 128 && at_control.1 <= 24_000, "allocations and bytes of `apply`: {at_control:?}");
-    assert!(at_edge.0 <= 39 && at_edge.1 <= 7500, "allocations and bytes at an edge: {at_edge:?}");
+    assert!(at_control.0 <= 100 && at_control.1 <= 16_000, "allocations and bytes of `apply`: {at_control:?}");
+    assert!(at_edge.0 <= 32 && at_edge.1 <= 5500, "allocations and bytes at an edge: {at_edge:?}");
 }

@@ -4,6 +4,7 @@ use std::{fs, process::Command, time::Duration};
 
 use runtime::config::EdgeConfig;
 use tests::{
+    clients::Rest,
     process::{Fleet, Ports, Role, Server, Tier, until},
     support::{
         fleet::{
@@ -41,6 +42,30 @@ async fn leader_with_hung_disk_is_replaced() {
     fleet.delay_syncs(&hung, Duration::ZERO);
     until_healthy(&fleet).await;
     fleet.until_health(&hung, "/readyz", 200).await;
+}
+
+/// REST sends no request id, so only the follower can make it safe to send a write to the next leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_without_a_key_apply_once_while_a_hung_leader_hands_over() {
+    let fleet = start_cluster(3, 0).await;
+    let hung = fleet.leader().await;
+    let follower = fleet.names(Role::Control).into_iter().find(|name| *name != hung).unwrap();
+    let (ca, token) = fleet.credentials();
+    let mut rest = Rest::new(fleet.address(&follower), &ca, &token);
+    let path = format!("/client/v4/accounts/{}/secrets_store/stores/default/secrets/DB", Fleet::ACCOUNT);
+
+    fleet.delay_syncs(&hung, HUNG);
+    let mut writes = 0;
+    until("another leader", async || {
+        writes += 1;
+        rest.request("PATCH", &path, &serde_json::json!({"value": format!("value {writes}")})).await.result();
+        fleet.try_leader().await.filter(|leader| *leader != hung).ok_or_else(|| format!("{hung} still leads"))
+    })
+    .await;
+
+    let operator = fleet.operator_at(&[&follower]);
+    assert_eq!(operator.set("DB", b"last").await.0, writes + 2);
+    fleet.delay_syncs(&hung, Duration::ZERO);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -232,7 +232,10 @@ pub(crate) fn check_scopes(view: &View<'_>, scopes: SecretScopes) -> Verdict<()>
 
 /// Finds a secret of this account and store, unless it is being deleted.
 pub(crate) fn find_secret(view: &View<'_>, at: SecretRef) -> Verdict<SecretRecord> {
-    view.store(at.account, at.store)?;
+    if view.passed.store.get() != Some((at.account, at.store)) {
+        view.store(at.account, at.store)?;
+        view.passed.store.set(Some((at.account, at.store)));
+    }
     match view.read(at.key())? {
         Some(record) if !record.deleting => Ok(record),
         _ => reject(Reason::NoSecret { secret: at.secret }),

@@ -3,15 +3,15 @@
 mod versions;
 
 use std::{
-    cell::OnceCell,
-    collections::{BTreeMap, BTreeSet},
+    cell::{Cell, OnceCell},
+    collections::BTreeMap,
     ops::Bound,
     sync::Arc,
 };
 
 use types::{
-    AccountId, ConsumerRef, FeatureLevel, LogIndex, NodeId, Position, PrincipalName, ScopeSet, SecretId, SecretScopes,
-    StoreId, TokenId, UnixMillis,
+    AccountId, ConsumerRef, DekId, FeatureLevel, KeyDomain, LogIndex, NodeId, Position, PrincipalName, ScopeSet,
+    SecretId, SecretScopes, StoreId, TokenId, UnixMillis,
     mutation::{self, Mutation},
 };
 
@@ -25,8 +25,8 @@ use crate::{
     map::KeyspaceSet,
     propagated::{decode, decode_summary},
     record::{
-        AccountRecord, AuthorityRecord, BindingTarget, ChangeStamp, NodeRecord, RolloutEvent, SecretRecord,
-        SecretSummary, SettingsRecord, StoreRecord, TotalsRecord, UsageRecord,
+        AccountRecord, AuthorityRecord, BindingRecord, BindingTarget, ChangeStamp, NodeRecord, RolloutEvent,
+        SecretRecord, SecretSummary, SettingsRecord, StoreRecord, TotalsRecord, UsageRecord,
     },
     request_cache::RequestChanges,
 };
@@ -87,6 +87,26 @@ pub(crate) struct View<'a> {
     is_preview: bool,
     /// Decoded once for all the rules that follow a handler, and dropped when a secret is written.
     written_secrets: OnceCell<Vec<WrittenSecretRecord>>,
+    pub(crate) passed: PassedChecks,
+}
+
+/// Checks that a batch need not repeat for each secret. Writing to any keyspace but [`PassedChecks::KEPT_BY`] forgets them.
+#[derive(Default)]
+pub(crate) struct PassedChecks {
+    /// This store of this account exists.
+    pub(crate) store: Cell<Option<(AccountId, StoreId)>>,
+    pub(crate) dek: Option<AcceptedDek>,
+}
+
+impl PassedChecks {
+    const KEPT_BY: [Keyspace; 5] =
+        [Keyspace::Secret, Keyspace::SecretName, Keyspace::Value, Keyspace::Authors, Keyspace::DekUses];
+}
+
+/// Values of this store may be sealed with this data key, until it has had `uses_max` uses.
+pub(crate) struct AcceptedDek {
+    pub(crate) subject: (AccountId, StoreId, DekId, KeyDomain),
+    pub(crate) uses_max: u64,
 }
 
 impl<'a> View<'a> {
@@ -105,6 +125,7 @@ impl<'a> View<'a> {
             written: KeyspaceSet::EMPTY,
             is_preview: false,
             written_secrets: OnceCell::new(),
+            passed: PassedChecks { store: Cell::new(None), dek: None },
         }
     }
 
@@ -173,6 +194,9 @@ impl<'a> View<'a> {
         }
         if let Some(keyspace) = key.keyspace() {
             self.written.insert(keyspace.number());
+            if !PassedChecks::KEPT_BY.contains(&keyspace) {
+                self.passed = PassedChecks::default();
+            }
         }
         if self.is_preview && after.is_none() && self.state.stored(&key).is_none() {
             self.overlay.remove(&key);
@@ -322,6 +346,7 @@ impl<'a> View<'a> {
 
     pub(crate) fn discard(&mut self) {
         self.overlay.clear();
+        self.passed = PassedChecks::default();
         self.written_secrets.take();
         self.rollout_events.clear();
         self.other_effects.clear();
@@ -364,18 +389,8 @@ impl<'a> View<'a> {
     /// The targets of a consumer's bindings, including this command's changes to them.
     pub(crate) fn list_binding_targets(&self, consumer: &ConsumerRef) -> Result<Vec<BindingTarget>, Halt> {
         let prefix = Prefix::bindings(consumer);
-        let written = self.list_writes(Keyspace::Binding).filter_map(|(key, _)| match key.decode() {
-            Ok(TypedKey::Binding { consumer: owner, name }) if owner == *consumer => Some(name),
-            _ => None,
-        });
-        let names: BTreeSet<_> =
-            self.state.keys_of::<key::Binding>(&prefix).map(|key| key.name).chain(written).collect();
-
-        let mut targets = Vec::new();
-        for name in names {
-            targets.extend(self.read(key::Binding { consumer: consumer.clone(), name })?.map(|binding| binding.target));
-        }
-        Ok(targets)
+        let bindings = self.scan_propagated(&prefix).map(|(key, bytes)| decode::<BindingRecord>(key, bytes));
+        Ok(bindings.map(|binding| binding.map(|binding| binding.target)).collect::<Result<_, _>>()?)
     }
 
     /// Finds a node, even if it was revoked.

@@ -46,7 +46,11 @@ impl NameRisk {
 }
 
 fn is_listed(name: &str, list: &[&str]) -> bool {
-    list.iter().any(|known| match known.strip_suffix('*') {
+    // Most entries differ in the first letter, and testing that is much quicker.
+    let first = name.bytes().next().map(|letter| letter.to_ascii_uppercase());
+    let mut similar =
+        list.iter().filter(|known| known.bytes().next().map(|letter| letter.to_ascii_uppercase()) == first);
+    similar.any(|known| match known.strip_suffix('*') {
         Some(prefix) => name.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix)),
         None => name.eq_ignore_ascii_case(known),
     })

@@ -9,6 +9,7 @@ use types::{AccountId, KeyDomain, StoreId, mutation, mutation::Mutation};
 use super::domains;
 use crate::{
     Feature, NewDek, Reason, Rejection, RejectionKind, ReplyBody, Rewrap, SealedInput,
+    apply::view::AcceptedDek,
     apply::{Halt, Verdict, View, reject},
     key,
     limits::{DEK_GRACE, ITEMS_MAX, WRAP_BYTES_MAX, WRAPS_MAX},
@@ -17,6 +18,24 @@ use crate::{
 
 /// Checks that the data key that sealed `value` is still accepted for the store, and counts the use.
 pub(crate) fn count_use(view: &mut View<'_>, account: AccountId, store: StoreId, value: &SealedInput) -> Verdict<()> {
+    let subject = (account, store, value.dek, value.domain.clone());
+    let uses_max = match &view.passed.dek {
+        Some(accepted) if accepted.subject == subject => accepted.uses_max,
+        _ => check_accepted(view, account, store, value)?,
+    };
+    view.passed.dek = Some(AcceptedDek { subject, uses_max });
+
+    let key = key::DekUses { account, dek: value.dek };
+    let uses: u64 = view.read(key.clone())?.unwrap_or(0);
+    if uses >= uses_max {
+        return reject(Reason::DataKeyUsedUp);
+    }
+    view.put(key, &(uses + 1));
+    Ok(())
+}
+
+/// Returns how often the value's data key may be used in all.
+fn check_accepted(view: &View<'_>, account: AccountId, store: StoreId, value: &SealedInput) -> Verdict<u64> {
     let domain = domains::read_store_domain(view, store)?;
     let deks = read_current(view, account, &domain)?;
     let settings = view.settings()?;
@@ -37,14 +56,7 @@ pub(crate) fn count_use(view: &mut View<'_>, account: AccountId, store: StoreId,
     if dek.wrap(&value.domain).is_none() {
         return reject(Reason::DataKeyOfOtherDomain { domain: value.domain.clone() });
     }
-
-    let key = key::DekUses { account, dek: value.dek };
-    let uses: u64 = view.read(key.clone())?.unwrap_or(0);
-    if uses >= settings.dek_uses_max {
-        return reject(Reason::DataKeyUsedUp);
-    }
-    view.put(key, &(uses + 1));
-    Ok(())
+    Ok(settings.dek_uses_max)
 }
 
 /// Installs the new data key that was sent with a value, if any. If another key has become current meanwhile, the
