@@ -56,7 +56,11 @@ impl RecoveryKey {
 
     pub fn parse(text: &str) -> Result<Self, SealError> {
         let read = |word, former| Self::from_seed(SecretBytes::copy_of(&RECOVERY.decode(word)?), former);
-        let words: Vec<_> = text.split_whitespace().take(Self::WORDS_MAX).collect();
+        // Taken as one word, a longer text is rejected for its length.
+        let mut words: Vec<_> = text.split_whitespace().take(Self::WORDS_MAX + 1).collect();
+        if words.len() > Self::WORDS_MAX {
+            words = vec![text.trim()];
+        }
         let (oldest, later) = words.split_last().unwrap_or((&"", &[]));
         later.iter().try_rfold(read(*oldest, None)?, |former, word| read(word, Some(former)))
     }
