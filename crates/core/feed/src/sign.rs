@@ -13,7 +13,8 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use ed25519_dalek::{Signature, Signer as _, VerifyingKey};
+use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
+use ed25519_dalek::{Signer as _, VerifyingKey};
 use seams::{
     Entropy,
     mutation::{self, Mutation},
@@ -151,8 +152,10 @@ pub fn is_valid_signature(key: &[u8; 32], bytes: &[u8], signature: &[u8]) -> boo
     VerifyingKey::from_bytes(key).is_ok_and(|key| is_signed_by(&key, bytes, signature))
 }
 
+/// This is the largest cost of a change on an edge, and AWS-LC takes half the time of `ed25519_dalek`. It accepts a key of
+/// small order, for which anybody can sign, so that is ruled out first.
 fn is_signed_by(key: &VerifyingKey, bytes: &[u8], signature: &[u8]) -> bool {
-    Signature::from_slice(signature).is_ok_and(|signature| key.verify_strict(bytes, &signature).is_ok())
+    !key.is_weak() && UnparsedPublicKey::new(&ED25519, key.as_bytes()).verify(bytes, signature).is_ok()
 }
 
 /// An edge's trust anchor: the hash of a signer set, and the recovery key if the edge knows it.
@@ -631,6 +634,15 @@ mod tests {
         let mut corrupt = bytes.to_vec();
         corrupt[20] ^= 1;
         assert_eq!(SigningKey::from_file_bytes(&corrupt).err(), Some(SigningKeyError::Corrupt));
+    }
+
+    /// With the neutral point as the key and as R, and with zero as S, the equation holds for every message.
+    #[test]
+    fn key_of_small_order_verifies_nothing() {
+        let mut neutral = [0; 32];
+        neutral[0] = 1;
+        assert!(!is_valid_signature(&neutral, b"anything", &[neutral, [0; 32]].concat()));
+        assert!(is_valid_signature(&key(1).public(), b"anything", &key(1).sign_bytes(b"anything")));
     }
 
     #[test]

@@ -55,6 +55,8 @@ pub use crate::config::CERTIFICATE_NAMES_MAX;
 pub(crate) const ALPN_H2: &[u8] = b"h2";
 /// ALPN name of the framed feed protocol.
 pub const ALPN_FEED: &[u8] = b"cinnabar-feed/1";
+/// ALPN name of Raft's appends in frames.
+pub const ALPN_APPENDS: &[u8] = b"cinnabar-appends/1";
 /// ALPN name of gRPC restricted to node RPCs. A relay can see the restriction, and the control node enforces it.
 pub(crate) const ALPN_NODE: &[u8] = b"cinnabar-node/1";
 

@@ -1,5 +1,5 @@
-//! Serves all gRPC services and REST on one port, behind the admission layer. The replication stream's own framed
-//! protocol uses the same port.
+//! Serves all gRPC services and REST on one port, behind the admission layer. The framed protocols of the
+//! replication stream and of Raft's appends use the same port.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -128,11 +128,11 @@ pub(crate) async fn serve(
     connections: ReceiverStream<io::Result<TlsConnection>>,
     limits: ConnectionLimits,
 ) -> Result<(), BoxError> {
-    let routes = build_routes(&core, raft, peers, readiness);
+    let routes = build_routes(&core, raft.clone(), peers, readiness);
     let cancelled = core.tasks.token().clone();
     let force_close = CancellationToken::new();
 
-    // Framed feed connections bypass the HTTP server.
+    // Framed connections bypass the HTTP server.
     let close_signal = force_close.clone();
     let feed_core = core.clone();
     let connections = connections.filter_map(move |connection| match connection {
@@ -140,9 +140,13 @@ pub(crate) async fn serve(
             serve_in_frames(&feed_core, connection);
             None
         }
+        Ok(connection) if connection.is_appends() => {
+            raft.serve_in_frames(connection);
+            None
+        }
         other => Some(other.map(|connection| {
             connection.peer().limit_waits(limits.streams_max);
-            connection.abort_on(close_signal.clone())
+            connection.join_small_writes().abort_on(close_signal.clone())
         })),
     });
 

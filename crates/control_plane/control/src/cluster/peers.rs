@@ -1,4 +1,4 @@
-//! Raft RPCs between control nodes, over gRPC and mutual TLS.
+//! Raft RPCs between control nodes, over mutual TLS. Appends travel in [`frames`], and all other calls over gRPC.
 //!
 //! [`Transport`] is the client and [`RaftService`] the server. On both sides, [`Registry`] checks that the peer is a
 //! control node. The `consensus` crate defines the messages.
@@ -25,6 +25,7 @@
 //! **Limitation**: a control node may be registered and then revoked while this one is down. The revoked node can call
 //! this one as a peer until its certificate expires, or until this node learns of the revocation.
 
+mod frames;
 mod leader_exit;
 mod registry;
 mod service;

@@ -22,7 +22,7 @@ use tokio_util::{
 use tonic::transport::server::Connected;
 
 use super::slots::{Slot, SlotHandle};
-use crate::tls::{ALPN_FEED, ALPN_H2, PeerCertificate, PeerIdentity};
+use crate::tls::{ALPN_APPENDS, ALPN_FEED, ALPN_H2, PeerCertificate, PeerIdentity};
 
 pub type TlsConnection = Connection<tokio_rustls::server::TlsStream<TcpStream>>;
 
@@ -175,6 +175,7 @@ pub struct Connection<S> {
     /// Completes when the CA that signed the peer's certificate is no longer trusted.
     distrusted: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     is_aborted: bool,
+    joins_small_writes: bool,
 }
 
 impl<S> std::fmt::Debug for Connection<S> {
@@ -195,6 +196,7 @@ impl<S> Connection<S> {
             abort: None,
             distrusted,
             is_aborted: false,
+            joins_small_writes: false,
         }
     }
 
@@ -208,6 +210,13 @@ impl<S> Connection<S> {
     #[must_use]
     pub fn abort_after(self, signal: impl Future<Output = ()> + Send + 'static) -> Self {
         Self { abort: Some(Box::pin(signal)), ..self }
+    }
+
+    /// Makes an HTTP/2 server send responses of up to 1 KiB together. With vectored writes, each one above 256 bytes takes
+    /// a TLS record and a system call of its own.
+    #[must_use]
+    pub fn join_small_writes(self) -> Self {
+        Self { joins_small_writes: true, ..self }
     }
 
     pub fn peer(&self) -> &Peer {
@@ -232,6 +241,11 @@ impl TlsConnection {
     /// Whether ALPN negotiated the framed feed protocol.
     pub fn is_feed(&self) -> bool {
         self.stream.get_ref().1.alpn_protocol() == Some(ALPN_FEED)
+    }
+
+    /// Whether ALPN negotiated Raft's appends in frames.
+    pub fn is_appends(&self) -> bool {
+        self.stream.get_ref().1.alpn_protocol() == Some(ALPN_APPENDS)
     }
 }
 
@@ -318,6 +332,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Connection<S> {
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
+        self.stream.is_write_vectored() && !self.joins_small_writes
     }
 }

@@ -23,8 +23,8 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use types::{ClusterId, Hash, NodeId};
 
 use super::{
-    ALPN_FEED, ALPN_H2, ALPN_NODE, CertifiedRole, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint,
-    client_provider,
+    ALPN_APPENDS, ALPN_FEED, ALPN_H2, ALPN_NODE, CertifiedRole, PeerCertificate, TlsError, TlsIdentity,
+    authority_fingerprint, client_provider,
     expiry::{has_expired, last_valid_time, to_unix_millis},
     material,
 };
@@ -219,6 +219,11 @@ impl ClientTls {
         limit: Duration,
     ) -> BoxFuture<'a, Result<ClientTlsStream, ConnectError>> {
         Box::pin(async move { self.connect_with_timeout(to, &[ALPN_FEED, ALPN_H2], limit).await })
+    }
+
+    /// Opens a connection for Raft's appends. A server without [`ALPN_APPENDS`] chooses gRPC.
+    pub fn connect_for_appends<'a>(&'a self, to: &'a HostPort) -> BoxFuture<'a, Result<ClientTlsStream, ConnectError>> {
+        Box::pin(async move { self.connect_with_timeout(to, &[ALPN_APPENDS, ALPN_H2], CONNECT_TIMEOUT).await })
     }
 
     async fn connect_with_timeout(

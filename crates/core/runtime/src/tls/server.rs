@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use types::{ALPN_ALL_AUTHORITIES, Hash, UnixMillis};
 
 use super::{
-    ALPN_FEED, ALPN_H2, ALPN_NODE, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint,
+    ALPN_APPENDS, ALPN_FEED, ALPN_H2, ALPN_NODE, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint,
     expiry::{has_expired, last_valid_time},
     material, provider,
 };
@@ -101,6 +101,13 @@ impl ServerTls {
     #[must_use]
     pub fn with_feed(mut self) -> Self {
         Arc::make_mut(&mut self.config).alpn_protocols.insert(0, ALPN_FEED.to_vec());
+        self
+    }
+
+    /// Prefers frames for Raft's appends, if the client offers them.
+    #[must_use]
+    pub fn with_appends(mut self) -> Self {
+        Arc::make_mut(&mut self.config).alpn_protocols.insert(0, ALPN_APPENDS.to_vec());
         self
     }
 

@@ -7,7 +7,7 @@ use consensus::{PeerError, PeerRpc};
 use futures::{StreamExt, stream::BoxStream};
 use parking_lot::Mutex;
 use runtime::{
-    listen::Peer,
+    listen::{Peer, TlsConnection},
     tls::{PeerCertificate, PeerIdentity},
 };
 use tokio::sync::Notify;
@@ -20,7 +20,7 @@ use wire::internal::{
     raft_server::{Raft, RaftServer},
 };
 
-use super::{MESSAGE_BYTES_MAX, PeerTrust, Registry, leader_exit, leader_exit::NotifyOnDrop};
+use super::{MESSAGE_BYTES_MAX, PeerTrust, Registry, frames, leader_exit, leader_exit::NotifyOnDrop};
 use crate::{cluster::enrol::node_keys, core::Core};
 
 #[derive(Clone)]
@@ -50,10 +50,35 @@ impl RaftService {
         InterceptedService::new(server, move |request: Request<()>| self.admit(&request, None).map(|_| request))
     }
 
+    /// Spawns a task to serve a connection that negotiated [`frames`].
+    pub(crate) fn serve_in_frames(&self, connection: TlsConnection) {
+        let service = self.clone();
+        let stop = self.core.tasks.token().clone();
+        let serving = async move { stop.run_until_cancelled(service.serve_connection(connection)).await };
+        self.core.spawn("appends", async move { serving.await.unwrap_or_default() });
+    }
+
+    async fn serve_connection(self, connection: TlsConnection) {
+        let peer = connection.peer().clone();
+        let clock = self.core.clock.clone();
+        let mut frames = frames::frame(connection);
+        let served = match self.admit_peer(Some(&peer), Some(PeerRpc::Append)) {
+            Ok(certificate) => {
+                peer.keep_slot();
+                frames::serve(&mut frames, &AppendStream::new(self, certificate), &*clock).await
+            }
+            Err(status) => Err(status.message().to_owned()),
+        };
+        frames::close(frames, served.err(), &*clock).await;
+    }
+
     /// Returns the caller's certificate, if the caller may make this kind of call. If the kind is not known yet, the
     /// caller must be allowed to make at least one kind.
     fn admit<M>(&self, request: &Request<M>, rpc: Option<PeerRpc>) -> Result<PeerCertificate, Status> {
-        let peer = request.extensions().get::<Peer>();
+        self.admit_peer(request.extensions().get::<Peer>(), rpc)
+    }
+
+    fn admit_peer(&self, peer: Option<&Peer>, rpc: Option<PeerRpc>) -> Result<PeerCertificate, Status> {
         let certificate = peer.and_then(Peer::certificate);
         let certificate = certificate.ok_or_else(|| {
             Status::unauthenticated("only control nodes may send Raft requests: connect with a node certificate")
@@ -96,6 +121,41 @@ impl RaftService {
             self.core.node, self.core.cluster, request.to
         )))
     }
+}
+
+/// The appends from one leader.
+struct AppendStream {
+    service: RaftService,
+    certificate: PeerCertificate,
+    _closed: NotifyOnDrop,
+}
+
+impl AppendStream {
+    fn new(service: RaftService, certificate: PeerCertificate) -> Self {
+        Self { _closed: NotifyOnDrop(service.stream_closed.clone()), service, certificate }
+    }
+}
+
+impl frames::Follower for AppendStream {
+    /// The caller may have been revoked meanwhile.
+    fn accept(&self, request: RaftRequest) -> Result<Bytes, String> {
+        let checked = self.service.check(&self.certificate, Some(PeerRpc::Append));
+        checked.and_then(|()| self.service.check_addressee(&request)).map_err(|status| status.message().to_owned())?;
+        Ok(request.body)
+    }
+
+    fn respond(&self, requests: BoxStream<'static, Bytes>) -> BoxStream<'static, Result<RaftReply, PeerError>> {
+        respond_to_appends(self.service.core.clone(), requests)
+    }
+}
+
+fn respond_to_appends(
+    core: Arc<Core>,
+    requests: BoxStream<'static, Bytes>,
+) -> BoxStream<'static, Result<RaftReply, PeerError>> {
+    let responses = core.consensus.handle_appends(requests);
+    let reply = move |body| RaftReply { body, commit_may_wait: !is_waiting_for_commits(&core), ..Default::default() };
+    responses.map(move |response| response.map(&reply)).boxed()
 }
 
 /// Whether this node needs immediate commit notifications from the leader, because it serves edges or lookups, or
@@ -164,27 +224,15 @@ fn to_status(error: PeerError) -> Status {
 impl Raft for RaftService {
     type AppendStream = BoxStream<'static, Result<RaftReply, Status>>;
 
+    /// Kept for the upgrade from 0.4.0, whose leader sends no frames.
     async fn append(&self, request: Request<Streaming<RaftRequest>>) -> Result<Response<Self::AppendStream>, Status> {
         let certificate = self.admit(&request, Some(PeerRpc::Append))?;
 
-        // The stream ends at the first message that must not be accepted: the caller was revoked meanwhile, or the
-        // message is for another node.
-        let service = self.clone();
-        let guard = NotifyOnDrop(self.stream_closed.clone());
-        let accept = move |request: Result<RaftRequest, Status>| {
-            let _held = &guard;
-            let request = request.ok()?;
-            service.check(&certificate, Some(PeerRpc::Append)).ok()?;
-            service.check_addressee(&request).ok()?;
-            Some(request.body)
-        };
-        let requests = tokio_stream::StreamExt::map_while(request.into_inner(), accept);
-        let requests: BoxStream<'static, Bytes> = requests.boxed();
+        let stream = AppendStream::new(self.clone(), certificate);
+        let accept = move |request: Result<RaftRequest, Status>| frames::Follower::accept(&stream, request.ok()?).ok();
+        let requests = tokio_stream::StreamExt::map_while(request.into_inner(), accept).boxed();
 
-        let core = self.core.clone();
-        let reply = move |body| RaftReply { body, commit_may_wait: !is_waiting_for_commits(&core) };
-        let responses =
-            self.core.consensus.handle_appends(requests).map(move |response| response.map(&reply).map_err(to_status));
+        let responses = respond_to_appends(self.core.clone(), requests).map(|response| response.map_err(to_status));
         Ok(Response::new(responses.take_until(self.core.tasks.token().clone().cancelled_owned()).boxed()))
     }
 
@@ -195,6 +243,6 @@ impl Raft for RaftService {
         self.check_addressee(&request)?;
 
         let body = self.core.consensus.handle(rpc, request.body).await.map_err(to_status)?;
-        Ok(Response::new(RaftReply { body, commit_may_wait: false }))
+        Ok(Response::new(RaftReply { body, ..Default::default() }))
     }
 }

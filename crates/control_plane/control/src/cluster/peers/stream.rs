@@ -16,7 +16,7 @@ use types::NodeId;
 use wire::internal::RaftRequest;
 
 /// At most this many appends are in flight. That is enough for several round trips, and bounds the memory.
-const IN_FLIGHT_MAX: usize = 16;
+pub(super) const IN_FLIGHT_MAX: usize = 16;
 /// The slowest assumed transfer rate, used to extend the deadline for a large message.
 const BYTES_PER_SECOND_MIN: usize = 64 << 10;
 

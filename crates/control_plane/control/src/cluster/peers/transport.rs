@@ -18,15 +18,17 @@ use futures::{
 use parking_lot::{Mutex, MutexGuard};
 use runtime::{
     config::HostPort,
-    tls::{ClientTls, ConnectError, Expect, PeerCertificate, ServerCheck, TlsIdentity},
+    tls::{ALPN_APPENDS, ClientTls, ConnectError, Expect, PeerCertificate, ServerCheck, TlsIdentity, channel_over},
 };
 use seams::{Clock, timeout};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, transport::Channel};
 use types::{ClusterId, NodeId};
 use wire::internal::{RaftCall, RaftReply, RaftRequest, raft_client::RaftClient};
 
 use super::{
     MESSAGE_BYTES_MAX, PeerTrust, Registry,
+    frames::{self, Exchange, Spare},
     stream::{Appends, OpenStream},
 };
 
@@ -113,9 +115,13 @@ struct Peer {
     links: HashMap<Lane, Link>,
 }
 
+#[derive(Clone)]
 struct Link {
     address: String,
     channel: Channel,
+    tls: ClientTls,
+    at: HostPort,
+    spare: Spare,
 }
 
 /// Verifies that the server is the intended node.
@@ -198,7 +204,7 @@ impl Transport {
     /// # Errors
     /// The address is invalid, or this node's certificate cannot be read.
     pub(crate) fn channel(&self, to: NodeId, address: &str) -> Result<Channel, PeerError> {
-        self.link(to, address, Lane::Forwarded)
+        Ok(self.link(to, address, Lane::Forwarded)?.channel)
     }
 
     /// Sends the cheapest RPC that a control node responds to.
@@ -219,7 +225,7 @@ impl Transport {
         }
     }
 
-    fn link(&self, to: NodeId, address: &str, lane: Lane) -> Result<Channel, PeerError> {
+    fn link(&self, to: NodeId, address: &str, lane: Lane) -> Result<Link, PeerError> {
         let unusable = |error: &dyn Error| PeerError::Unreachable { to, reason: types::with_causes(error) };
         // Prefer the registry's address, because a task that started before the peer moved still passes the old one.
         let moved = self.0.registry.address(to).filter(|known| !known.is_empty());
@@ -238,18 +244,47 @@ impl Transport {
         if let Some(link) = peer.links.get(&lane)
             && link.address == address
         {
-            return Ok(link.channel.clone());
+            return Ok(link.clone());
         }
 
         let at: HostPort = address.parse().map_err(|error| unusable(&error))?;
         let channel = peer.tls.channel(&at);
-        peer.links.insert(lane, Link { address: address.to_owned(), channel: channel.clone() });
-        Ok(channel)
+        let link = Link { address: address.to_owned(), channel, tls: peer.tls.clone(), at, spare: Spare::default() };
+        peer.links.insert(lane, link.clone());
+        Ok(link)
     }
 
     fn client(&self, to: NodeId, address: &str, rpc: PeerRpc) -> Result<RaftClient<Channel>, PeerError> {
-        let client = RaftClient::new(self.link(to, address, choose_lane(rpc))?);
-        Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
+        Ok(make_client(self.link(to, address, choose_lane(rpc))?.channel))
+    }
+
+    async fn open_appends(
+        &self,
+        to: NodeId,
+        link: Link,
+        requests: ReceiverStream<RaftRequest>,
+    ) -> Result<BoxStream<'static, Result<RaftReply, PeerError>>, PeerError> {
+        let clock = self.0.clock.clone();
+        let frames = match link.spare.take(clock.monotonic()) {
+            Some(frames) => frames,
+            None => {
+                let connected = link.tls.connect_for_appends(&link.at).await;
+                let stream =
+                    connected.map_err(|error| PeerError::Unreachable { to, reason: types::with_causes(&error) })?;
+
+                // Kept for the upgrade from 0.4.0, whose nodes know no frames.
+                if stream.get_ref().1.alpn_protocol() != Some(ALPN_APPENDS) {
+                    let classify = move |status| classify_failure(to, &status);
+                    let replies =
+                        make_client(channel_over(stream, &link.at)).append(requests).await.map_err(classify)?;
+                    return Ok(replies.into_inner().map(move |reply| reply.map_err(classify)).boxed());
+                }
+                frames::frame(stream)
+            }
+        };
+
+        let requests = requests.into_inner();
+        Ok(Exchange { to, frames: Some(frames), requests, unanswered: 0, spare: link.spare, clock }.boxed())
     }
 
     fn request(&self, to: NodeId, rpc: PeerRpc, body: Bytes) -> RaftRequest {
@@ -260,6 +295,10 @@ impl Transport {
             body,
         }
     }
+}
+
+fn make_client(channel: Channel) -> RaftClient<Channel> {
+    RaftClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 impl PeerTransport for Transport {
@@ -304,8 +343,8 @@ impl PeerTransport for Transport {
         requests: BoxStream<'static, Bytes>,
         deadline: Duration,
     ) -> BoxStream<'static, Result<Bytes, PeerError>> {
-        let mut client = match self.client(to, address, PeerRpc::Append) {
-            Ok(client) => client,
+        let link = match self.link(to, address, Lane::Entries) {
+            Ok(link) => link,
             Err(error) => return stream::once(ready(Err(error))).boxed(),
         };
 
@@ -315,12 +354,8 @@ impl PeerTransport for Transport {
         let transport = self.clone();
         let open: OpenStream = Box::new(move |sent| {
             async move {
-                let responses = client.append(sent).await.map_err(|status| classify_failure(to, &status))?;
-                let responses = responses.into_inner().map(move |response| match response {
-                    Ok(reply) => Ok(transport.read_reply(to, reply)),
-                    Err(status) => Err(classify_failure(to, &status)),
-                });
-                Ok(responses.boxed())
+                let replies = transport.open_appends(to, link, sent).await?;
+                Ok(replies.map(move |reply| reply.map(|reply| transport.read_reply(to, reply))).boxed())
             }
             .boxed()
         });
