@@ -20,11 +20,12 @@ const FIRST_APPS: usize = 110;
 const ADDED_APPS: usize = 200;
 
 /// A step that begins with `/` is a page of the account. Several commands in a line undo each other.
-const WORK: [&str; 23] = [
+const WORK: [&str; 24] = [
     "secret set app-1/OWN --generate 20",
     "secret set shared/COMMON --generate 20",
     "secret create app-1/NEW --generate 20; secret delete app-1/NEW --force --yes",
     "secret list app-1",
+    "secret set app-1/OWN --generate 20; secret list --search own",
     "secret show app-1/OWN",
     "app show app-1",
     "app history app-1",

@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use cli_core::{ApplyArgs, Failure, Session, value};
-use client::{Client, ClientError};
+use client::Client;
 use futures::future::LocalBoxFuture;
 use types::{Position, Revision, escape_invisible};
 use wire::{ErrorKind, PublicError, reason, v1};
@@ -17,7 +17,7 @@ use crate::{
     plan::{Plan, Removals},
     problem::{Problem, report_problems},
     report::Report,
-    step::Step,
+    run::run_steps,
 };
 
 /// The exit code when the account differs from the file. Terraform's 2 is taken by usage errors.
@@ -58,7 +58,7 @@ pub fn run(session: &Session, arguments: ApplyArgs) -> LocalBoxFuture<'_, Result
         let start =
             if arguments.wait { Some(find_newest_position(&client, &plan.cluster.account).await?) } else { None };
         plan.record_existing(&client).await.map_err(|error| Failure::from(error).prefixed("no step has run: "))?;
-        let outcome = run_steps(session, &client, &plan).await;
+        let outcome = run_steps(session, &client, &plan.steps).await;
         let recorded = plan.record_created(&client).await;
         outcome?;
         recorded.map_err(|error| Failure::from(error).prefixed("cannot record the new objects as this file's: "))?;
@@ -138,29 +138,6 @@ fn list_denials(plan: &Plan) -> Vec<Problem> {
         denials.push(Problem::new(step.line, format!("cannot {}\n  {fix}", step.describe())));
     }
     denials
-}
-
-async fn run_steps(session: &Session, client: &Client, plan: &Plan) -> Result<(), Failure> {
-    let total = plan.steps.len();
-    let spinner = session.out.show_spinner("applying".to_owned());
-    for (done, step) in plan.steps.iter().enumerate() {
-        spinner.set_message(format!("applying {} of {total}", done + 1));
-        if let Err(error) = step.run(client).await {
-            spinner.finish_and_clear();
-            return Err(explain_failed_step(step, error, done, total));
-        }
-    }
-    spinner.finish_and_clear();
-
-    if total > 0 {
-        session.out.say(&format!("changes applied: {total}"));
-    }
-    Ok(())
-}
-
-fn explain_failed_step(step: &Step, error: ClientError, done: usize, total: usize) -> Failure {
-    let advice = format!("{done} of {total} changes were applied. It is safe to run this again, with a new plan.");
-    Failure::with_advice(&error, &advice).prefixed(&format!("cannot {}: ", escape_invisible(&step.describe())))
 }
 
 async fn find_newest_position(client: &Client, account: &v1::Account) -> Result<Position, Failure> {

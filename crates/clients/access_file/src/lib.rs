@@ -28,6 +28,7 @@ mod parse;
 mod plan;
 mod problem;
 mod report;
+mod run;
 mod step;
 
 pub use command::run;

@@ -15,6 +15,7 @@ pub(crate) mod cuts;
 pub(crate) mod filter;
 pub(crate) mod log;
 mod notes;
+mod parts;
 pub(crate) mod peers;
 pub(crate) mod reads;
 pub(crate) mod scan;
@@ -38,6 +39,7 @@ pub(crate) use filter::{Filter, Visibility};
 pub(crate) use notes::{
     Spool, note_denied_sign_in, note_read, note_rejection, note_start_by_recovery_key, write_notes,
 };
+pub(crate) use parts::Skipper;
 pub(crate) use scan::{Page, Span, scan};
 pub(crate) use search::{SearchResult, search};
 pub use show::exported;

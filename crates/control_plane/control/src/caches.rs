@@ -2,4 +2,5 @@
 
 pub(crate) mod projects;
 pub(crate) mod recent;
+pub(crate) mod search;
 pub(crate) mod sorted;

@@ -24,7 +24,7 @@ use types::{ClusterId, FeatureLevel, NodeId, NodeName, UnixMillis, to_millis};
 use crate::{
     audit::log::Audit,
     backups::own::Backups,
-    caches::{projects::ProjectCache, recent::RecentChanges, sorted::SortCache},
+    caches::{projects::ProjectCache, recent::RecentChanges, search::SearchCache, sorted::SortCache},
     cluster::{
         doctor::memory::DoctorState, enrol::enrolment::Enrolment, lost_history::HistoryGuard, membership::MembersLabel,
         peers::Transport, runners::Runners, scripts::Scripts, succession::Succession, unregistered::Unregistered,
@@ -100,6 +100,7 @@ pub(crate) struct Parts {
     pub(crate) limits: RateLimits,
     pub(crate) watches: crate::request::limits::OpenWatches,
     pub(crate) sorted: SortCache,
+    pub(crate) searched: SearchCache,
     pub(crate) projects: ProjectCache,
     /// Each has one permit, which serializes the field writes of the secrets whose ids select it.
     pub(crate) field_queues: [Semaphore; 64],

@@ -12,7 +12,7 @@
 //! | `backups` | scheduled backups and their retention |
 //! | `lookups` | lookups that the control node serves itself |
 //! | `request` | authentication, rate limits, request metrics, and resolving names |
-//! | `caches` | recent changes, and sorted lists |
+//! | `caches` | recent changes, sorted lists, and the texts that searches read |
 //!
 //! Nothing imports `node`, `api` or `operations` from further down this table. `core.rs` holds the state that all
 //! modules share. Any node accepts any request. A locked node forwards the request to a node that

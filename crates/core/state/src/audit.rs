@@ -5,6 +5,7 @@
 //! equal the head.
 
 pub(crate) mod fields;
+mod marks;
 mod search;
 mod store_search;
 
@@ -20,6 +21,7 @@ use crate::{
     Rejection, digest::hash_parts, format, record::RolloutEvent,
 };
 
+pub use marks::AuditMark;
 pub use store_search::StoreSearch;
 
 /// The caller, as resolved when the command was applied. Never contains a token's secret.

@@ -60,8 +60,9 @@ pub use access::{Grant, GrantScope, MemberRef, Permission, Places, Right, Rights
 pub use access_item::AccessItem;
 pub use apply::{DeletionPreview, DestroyedSecret, FilledGap, Halt, Rehearsal};
 pub use audit::{
-    AuditChange, AuditContext, AuditDetail, AuditEntry, AuditIdentity, AuditOutcome, AuditPrincipal, AuditRights,
-    AuditTarget, AuditValue, CopySources, EncodedAuditEntry, NodePublicKeys, StoreSearch, fields::AuditField,
+    AuditChange, AuditContext, AuditDetail, AuditEntry, AuditIdentity, AuditMark, AuditOutcome, AuditPrincipal,
+    AuditRights, AuditTarget, AuditValue, CopySources, EncodedAuditEntry, NodePublicKeys, StoreSearch,
+    fields::AuditField,
 };
 pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{
@@ -87,7 +88,7 @@ pub use key::{EnvelopeHolder, JobId, Key, KeyError, Keyspace, Prefix, ReminderKi
 pub use notes::{CallNotes, CallRow, NOTE_ROWS_MAX, NOTE_TEXT_BYTES_MAX, NotedPrincipal};
 pub use propagated::{
     BUCKETS, Basis, BucketSizes, Buckets, ChainError, ChainHead, Entries, Layer, Propagated, ReadError, ReadMode,
-    RecordError, ServedState, Withdrawal, Withdrawals, bucket_hash, find_in_layers, merge_entries,
+    RecordError, ServedState, StoreBinding, Withdrawal, Withdrawals, bucket_hash, find_in_layers, merge_entries,
     state_root_of_buckets,
 };
 pub use reads::{Read, count_read_records, guard_reads, has_missed_cache, trace_reads};

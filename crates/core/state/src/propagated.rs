@@ -22,6 +22,7 @@ mod layers;
 mod load;
 mod merge;
 mod readers;
+mod store_bindings;
 mod versions;
 mod withdrawals;
 
@@ -36,6 +37,8 @@ pub use layers::{Entries, Layer, ReadError, ReadMode, find_in_layers};
 pub use merge::merge_entries;
 pub use readers::RecordError;
 pub(crate) use readers::{decode, decode_content, decode_summary};
+pub use store_bindings::StoreBinding;
+use store_bindings::StoreBindings;
 pub(crate) use versions::{decode_entry, decode_value};
 pub use withdrawals::{Withdrawal, Withdrawals};
 
@@ -68,6 +71,7 @@ pub struct Propagated {
     /// All records on a control node, and the resident ones on an edge.
     pub(crate) records: Keyspaces,
     layout: Layout,
+    store_bindings: StoreBindings,
     changed: changed::ChangeTracker,
     head: ChainHead,
     /// The feature level in the settings, if they exist and can be decoded. A command asks for it a dozen times.
@@ -100,7 +104,9 @@ impl Propagated {
     }
 
     fn new(records: Keyspaces, layout: Layout, head: ChainHead) -> Self {
-        let mut state = Self { records, layout, head, changed: changed::ChangeTracker::default(), level: None };
+        let store_bindings = StoreBindings::from_records(&records);
+        let mut state =
+            Self { records, layout, store_bindings, head, changed: changed::ChangeTracker::default(), level: None };
         state.read_level();
         state
     }
@@ -258,6 +264,9 @@ impl Propagated {
         match (&mut self.layout, content) {
             (Layout::InMemory(buckets), content) => {
                 buckets.forget_root();
+                if key.keyspace() == Some(Keyspace::Binding) {
+                    self.store_bindings.change(key, content.as_ref());
+                }
                 match content {
                     Some(content) => self.records.insert(content),
                     None => drop(self.records.remove(key)),

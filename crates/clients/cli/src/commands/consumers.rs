@@ -235,7 +235,10 @@ async fn list_tokens(session: &Session, client: &client::Client, only: Option<St
         |found: v1::Consumer| v1::ConsumerRef { account: found.account_id, kind: found.kind, name: found.name };
     let consumers = match &only {
         Some(consumer) => vec![session.consumer(consumer)?],
-        None => fetch_consumers(session, client).await?.into_iter().map(to_ref).collect(),
+        None => {
+            let all = fetch_consumers(session, client).await?;
+            all.into_iter().filter(|found| found.tokens != Some(0)).map(to_ref).collect()
+        }
     };
 
     let fetch_tokens = |consumer: v1::ConsumerRef| async {

@@ -1,8 +1,8 @@
 //! A [`Filter`] selects the requested entries, and a [`Visibility`] those that the caller may see.
 
 use state::{
-    AuditContext, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditTarget, CallRow, CommandKind, GrantScope,
-    NotedPrincipal, RejectionKind, State, StorePlaces, StoreSearch,
+    AuditContext, AuditDetail, AuditEntry, AuditMark, AuditOutcome, AuditPrincipal, AuditTarget, CallRow, CommandKind,
+    GrantScope, NotedPrincipal, RejectionKind, State, StorePlaces, StoreSearch,
 };
 use types::{AccountId, RequestId, SecretId, SecretName, StoreId, StoreName, TokenId, UnixMillis};
 use wire::{
@@ -149,6 +149,15 @@ impl Outcome {
                     format_args!("must be done, refused, noted or an error kind ({kinds})"),
                 )
             }),
+        }
+    }
+
+    fn list_marks(self) -> Vec<AuditMark<'static>> {
+        match self {
+            Self::Done => vec![AuditMark::Done],
+            Self::Rejected => RejectionKind::ALL.map(AuditMark::Rejected).into(),
+            Self::Noted => vec![AuditMark::Noted],
+            Self::Kind(kind) => vec![AuditMark::Rejected(kind)],
         }
     }
 
@@ -366,8 +375,26 @@ impl Filter {
             && self.origin.is_none()
     }
 
+    /// An entry that matches has a mark from each list that is not empty.
+    pub(crate) fn list_wanted_marks(&self) -> [Vec<AuditMark<'_>>; 5] {
+        let secrets = self.secrets.iter().flat_map(|secret| {
+            [secret.id.map(AuditMark::Secret), secret.name.as_ref().map(|name| AuditMark::SecretName(name.as_str()))]
+        });
+        [
+            self.actions.iter().copied().map(AuditMark::Action).collect(),
+            self.token.map(AuditMark::Token).into_iter().collect(),
+            self.stores.iter().flat_map(StoreSearch::list_marks).collect(),
+            secrets.flatten().collect(),
+            self.outcome.map(Outcome::list_marks).unwrap_or_default(),
+        ]
+    }
+
     /// Returns the entry if it matches and is visible. A note keeps only its matching, visible rows.
     pub(crate) fn pick(&self, visibility: &Visibility, entry: AuditEntry) -> Option<AuditEntry> {
+        types::debug_invariant!(
+            self.has_wanted_marks(&entry) || self.pick_with_row_indexes(visibility, entry.clone()).is_none(),
+            "a search could skip an entry that it must find"
+        );
         self.pick_with_row_indexes(visibility, entry).map(|(entry, _)| entry)
     }
 
@@ -395,6 +422,11 @@ impl Filter {
         // Match the action again, so that the result does not reveal a hidden change.
         let entry = visibility.redact(entry)?;
         (self.matches_action(&entry) && self.matches(&entry)).then_some((entry, Vec::new()))
+    }
+
+    fn has_wanted_marks(&self, entry: &AuditEntry) -> bool {
+        let marks = entry.list_marks();
+        self.list_wanted_marks().iter().all(|wanted| any_if_set(wanted, |mark| marks.contains(mark)))
     }
 
     fn matches_action(&self, entry: &AuditEntry) -> bool {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use consensus::{AuditLog, CutSigner};
 use tokio::sync::Semaphore;
 
-use super::table::Notes;
+use super::{parts::PartIndex, table::Notes};
 
 /// The maximum number of concurrent readers. Further readers are rejected with `busy`.
 const READERS_MAX: usize = 8;
@@ -19,6 +19,7 @@ pub(crate) struct Audit {
     pub(crate) long: Arc<Semaphore>,
     /// Calls that are not yet written to a note.
     pub(crate) notes: Notes,
+    pub(crate) parts: PartIndex,
 }
 
 impl Audit {
@@ -29,6 +30,7 @@ impl Audit {
             readers: Arc::new(Semaphore::new(READERS_MAX)),
             long: Arc::new(Semaphore::new(LONG_MAX)),
             notes: Notes::default(),
+            parts: PartIndex::default(),
         }
     }
 }

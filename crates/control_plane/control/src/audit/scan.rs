@@ -8,6 +8,8 @@ use state::AuditEntry;
 use storage::LogError;
 use types::UnixMillis;
 
+use super::Skipper;
+
 /// This many entries are read from the disk at a time.
 const STEP: u64 = 64;
 /// The maximum number of stored bytes that one scan reads. `KEPT_BYTES_MAX` limits the bytes that it returns. An entry
@@ -43,6 +45,7 @@ pub(crate) struct Page<T> {
 pub(crate) fn scan<T>(
     log: &AuditLog,
     span: &Span,
+    mut skipper: Skipper,
     mut select: impl FnMut(AuditEntry, &Bytes) -> Option<T>,
 ) -> Result<Page<T>, Arc<LogError>> {
     log.flush_pending().map_err(|error| LogError::Corrupt {
@@ -52,6 +55,7 @@ pub(crate) fn scan<T>(
     })?;
 
     let (first, end) = log.bounds();
+    skipper.forget_before(first);
     let held_from = if first < end { first } else { 0 };
     let mut page = Page { items: Vec::new(), next: None, held_from, missing: Vec::new() };
 
@@ -68,6 +72,11 @@ pub(crate) fn scan<T>(
     let mut seen_bytes = 0;
     let mut kept_bytes = 0;
     while low < high {
+        if let Some(part) = skipper.find_useless_part(if span.newest_first { high - 1 } else { low }) {
+            (low, high) = if span.newest_first { (low, part.start) } else { (part.end, high) };
+            continue;
+        }
+
         let mut entries = match span.newest_first {
             true => log.read_last(low..high, STEP)?,
             false => log.read(low..high.min(low.saturating_add(STEP)), usize::MAX)?,
@@ -101,6 +110,7 @@ pub(crate) fn scan<T>(
                 offset: 0,
                 detail: format!("entry {sequence}: {error}"),
             })?;
+            skipper.note(sequence, &entry);
             let is_in_span = span.since <= Some(entry.time) && span.before.is_none_or(|before| entry.time < before);
             if is_in_span && let Some(item) = select(entry, &stored) {
                 kept_bytes += stored.len();

@@ -14,7 +14,7 @@ use state::AuditEntry;
 use wire::ErrorKind;
 
 use super::{
-    acquire_reader_permit, read_log, read_log_with_permit,
+    Skipper, acquire_reader_permit, read_log, read_log_with_permit,
     scan::{Page, Span, scan},
 };
 use crate::{core::Core, error::ApiError, request::call::Call};
@@ -47,8 +47,9 @@ pub(crate) async fn search<T: Send + 'static>(
     loop {
         let select = select.clone();
         let span = search.span.clone();
-        let work =
-            move |log: &AuditLog| scan(log, &span, |entry, _| Some(select(entry)).filter(|items| !items.is_empty()));
+        let work = move |log: &AuditLog| {
+            scan(log, &span, Skipper::default(), |entry, _| Some(select(entry)).filter(|items| !items.is_empty()))
+        };
         let page = match &permits {
             None => read_log(core, work).await?,
             Some(permits) => read_log_with_permit(core, Arc::clone(permits), work).await?,

@@ -24,9 +24,15 @@ pub(crate) struct RecentChanges {
 
 /// What may have changed in a store.
 pub(crate) struct StoreChanges {
-    /// Includes the secrets of other stores.
+    /// May include resealed secrets of other stores.
     pub(crate) secrets: Vec<SecretId>,
     pub(crate) removed: Vec<SecretName>,
+}
+
+pub(crate) struct ChangedStores {
+    pub(crate) stores: BTreeSet<StoreId>,
+    /// Whether a store may have been created, renamed or deleted.
+    pub(crate) has_changed_list: bool,
 }
 
 struct StoreEvent {
@@ -39,7 +45,8 @@ struct StoreEvent {
 #[derive(Default)]
 struct Inner {
     changed: BTreeMap<SecretId, Position>,
-    by_position: BTreeSet<(Position, SecretId)>,
+    /// With each secret's store, unless only its values have changed.
+    by_position: BTreeMap<(Position, SecretId), Option<StoreId>>,
     /// Every untracked secret was last changed at or before this position.
     floor: Position,
     events: VecDeque<StoreEvent>,
@@ -50,6 +57,13 @@ struct Inner {
     /// Rises with each change to the records that decide which apps exist.
     app_edition: u64,
     apps_changed: Position,
+}
+
+impl Inner {
+    fn list_secrets_after(&self, after: Position) -> impl Iterator<Item = (SecretId, Option<StoreId>)> {
+        let newer = self.by_position.iter().rev().take_while(move |((position, _), _)| *position > after);
+        newer.map(|((_, secret), store)| (*secret, *store))
+    }
 }
 
 /// Tells two histories apart that have reached the same position.
@@ -82,8 +96,9 @@ impl RecentChanges {
                 inner.app_edition += 1;
                 inner.apps_changed = position;
             }
-            let secret = match change.key.decode() {
-                Ok(TypedKey::Secret { secret, .. } | TypedKey::Value { secret, .. }) => secret,
+            let (secret, store) = match change.key.decode() {
+                Ok(TypedKey::Secret { secret, store }) => (secret, Some(store)),
+                Ok(TypedKey::Value { secret, .. }) => (secret, None),
                 Ok(TypedKey::SecretName { store, name }) if change.value.is_none() => {
                     inner.events.push_back(StoreEvent { position, store, removed: Some(name) });
                     continue;
@@ -99,17 +114,17 @@ impl RecentChanges {
                 }
                 _ => continue,
             };
-            match inner.changed.insert(secret, position) {
-                // The secret is already tracked at this position, because one write changes up to three of its records.
-                Some(before) if before == position => continue,
-                Some(before) => _ = inner.by_position.remove(&(before, secret)),
-                None => {}
-            }
-            inner.by_position.insert((position, secret));
+            let known_store = match inner.changed.insert(secret, position) {
+                // One write changes a secret's own record first, and then up to two of its values.
+                Some(before) if before == position && store.is_none() => continue,
+                Some(before) => inner.by_position.remove(&(before, secret)).flatten(),
+                None => None,
+            };
+            inner.by_position.insert((position, secret), store.or(known_store));
         }
 
         while inner.changed.len() > SECRETS_MAX {
-            let Some((oldest, secret)) = inner.by_position.pop_first() else { break };
+            let Some(((oldest, secret), _)) = inner.by_position.pop_first() else { break };
             inner.changed.remove(&secret);
             inner.floor = inner.floor.max(oldest);
         }
@@ -148,11 +163,32 @@ impl RecentChanges {
 
         let events = inner.events.iter().rev().take_while(|event| event.position > after);
         let events = events.filter(|event| event.store == store && event.position <= until);
-        let secrets = inner.by_position.iter().rev().take_while(|(position, _)| *position > after);
+        let secrets = inner.list_secrets_after(after).filter(|(_, owner)| owner.is_none_or(|owner| owner == store));
         Some(StoreChanges {
             removed: events.map(|event| event.removed.clone()).collect::<Option<_>>()?,
-            secrets: secrets.map(|(_, secret)| *secret).collect(),
+            secrets: secrets.map(|(secret, _)| secret).collect(),
         })
+    }
+
+    /// Lists the stores that have changed after a position, or whose secrets have. Returns `None` if any may have.
+    pub(crate) fn list_changed_stores(&self, after: Position) -> Option<ChangedStores> {
+        let inner = self.lock();
+        if after < inner.floor.max(inner.events_floor) {
+            return None;
+        }
+
+        let events = inner.events.iter().rev().take_while(|event| event.position > after);
+        let of_secrets = inner.list_secrets_after(after).filter_map(|(_, store)| store);
+        Some(ChangedStores {
+            has_changed_list: events.clone().any(|event| event.removed.is_none()),
+            stores: events.map(|event| event.store).chain(of_secrets).collect(),
+        })
+    }
+
+    /// Waits until the changes up to the position of a visible state are tracked, which takes microseconds.
+    pub(crate) async fn catch_up(&self, position: Position) {
+        // The sender lives as long as `self`.
+        drop(self.watch_tracked().wait_for(|tracked| *tracked >= position).await);
     }
 
     /// Returns the position of the last write to `secret`, or an upper bound if the secret is not tracked.

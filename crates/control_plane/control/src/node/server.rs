@@ -259,6 +259,7 @@ impl Control {
             last_unlocked: Default::default(),
             watches: Default::default(),
             sorted: SortCache::default(),
+            searched: Default::default(),
             field_queues: std::array::from_fn(|_| Semaphore::new(1)),
             uploads: Arc::new(Semaphore::new(crate::api::large::UPLOADS_MAX)),
             saves: Arc::new(Semaphore::new(SAVES_MAX)),
@@ -290,7 +291,8 @@ impl Control {
         let limits = AcceptLimits::from(&config.connections);
         let listener_health = limits.listener_health.clone();
         doctor::start(&core, &config, tls.clone(), listener_health.clone());
-        let connections = accept_tls(listener, tls.with_http1().with_feed().with_node_calls(), limits, &core.tasks);
+        let tls = tls.with_http1().with_feed().with_appends().with_node_calls();
+        let connections = accept_tls(listener, tls, limits, &core.tasks);
         let peers = PeersService { core: core.clone(), exchange };
         let server = serve(core.clone(), raft, peers, readiness.clone(), connections, config.connections.clone());
         core.spawn("grpc", async move { log_listener_exit("gRPC", server.await) });

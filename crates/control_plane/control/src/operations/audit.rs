@@ -71,8 +71,9 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListAuditRequest) -> Res
     let AuditQuery { visibility, filter, state } = resolve_query(&core, &call, message.filter).await?;
     let head = state.audit_head()?;
     let span = Span { since: filter.since, before: filter.before, cursor, newest_first: !message.oldest_first, limit };
+    let skipper = crate::audit::Skipper::new(&core.audit.parts, &filter.list_wanted_marks());
     let Page { items, next, held_from, missing } = read_log(&core, move |log| {
-        scan(log, &span, |entry, stored| {
+        scan(log, &span, skipper, |entry, stored| {
             filter
                 .pick(&visibility, entry)
                 .map(|entry| show::with_names(&state, &entry, show::entry(&entry, stored, false)))

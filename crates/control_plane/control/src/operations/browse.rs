@@ -1,7 +1,7 @@
 //! Lists for people who page through secrets: sorted by name, with numbered pages and a total.
 //!
-//! An unfiltered page reads only its own entries. A filter reads every secret, so it runs on a blocking
-//! thread like the other [scans](lists::run_scan).
+//! An unfiltered page reads only its own entries. A search of an account reads [cached texts](crate::caches::search). Any
+//! other filter reads every secret. Both run on a blocking thread, like the other [scans](lists::run_scan).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -82,7 +82,11 @@ impl Conditions {
     }
 
     fn matches_all(&self) -> bool {
-        self.search.matches_all() && self.unused.is_none() && self.due_by.is_none() && self.names.is_none()
+        self.search.matches_all() && self.has_only_search()
+    }
+
+    const fn has_only_search(&self) -> bool {
+        self.unused.is_none() && self.due_by.is_none() && self.names.is_none()
     }
 
     fn matches_text(&self, record: &SecretRecord) -> bool {
@@ -151,6 +155,7 @@ async fn search_account(
     let account = resolve::account(&state, &caller, account.as_ref())?;
     let conditions = Conditions::parse(&core, &state, message)?;
     core.refresh_receipts(state.position()).await;
+    core.recent.catch_up(state.position()).await;
 
     lists::run_scan(move || {
         let mut reply = v1::BrowseSecretsReply {
@@ -158,20 +163,43 @@ async fn search_account(
             ..Default::default()
         };
 
-        let is_visible = |store| caller.sees_store(account, store);
-        for store in state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, is_visible)) {
+        for text in core.searched.read(&core.recent, &state, account)?.iter() {
+            let found = text.find(&conditions.search);
+            if found.is_empty() || !caller.sees_store(account, text.store) {
+                continue;
+            }
+
             let remaining = Window {
                 skip: window.skip.saturating_sub(reply.total),
                 take: window.take - reply.secrets.len() as u64,
                 ..Window::default()
             };
-            let page = select_matching(&core, &state, store?.0, &conditions, &remaining)?;
+            let page = if conditions.has_only_search() {
+                select_found(&core, &state, text.store, &found, &remaining)?
+            } else {
+                select_matching(&core, &state, text.store, &conditions, &remaining)?
+            };
             reply.secrets.extend(page.items);
             reply.total += page.total;
         }
         Ok(v1::BrowseSecretsReply { unknown_use: conditions.describe_unknown(), ..reply })
     })
     .await
+}
+
+fn select_found(
+    core: &Core,
+    state: &State,
+    store: StoreId,
+    found: &[SecretId],
+    window: &Window,
+) -> Result<CountedPage<v1::Secret>, ApiError> {
+    let mut records = Vec::new();
+    for &id in found.iter().skip(lists::to_usize(window.skip)).take(lists::to_usize(window.take)) {
+        records.extend(state.secret(store, id)?.map(|record| (id, record)));
+    }
+    let items = if records.is_empty() { Vec::new() } else { lists::show_secrets(core, state, &records)? };
+    Ok(CountedPage { items, total: found.len() as u64 })
 }
 
 fn select_matching(

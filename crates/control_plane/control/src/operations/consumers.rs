@@ -89,7 +89,11 @@ async fn list(
     caller.require(GrantScope::Account(account))?;
 
     let found = state.consumers(account, after.as_ref(), size)?;
-    let consumers = found.items.iter().map(|(consumer, record)| show::consumer(consumer, record)).collect();
+    let show = |(consumer, record): &(_, _)| v1::Consumer {
+        tokens: Some(state.count_consumer_tokens(consumer) as u32),
+        ..show::consumer(consumer, record)
+    };
+    let consumers = found.items.iter().map(show).collect();
     Ok(v1::ListConsumersReply { consumers, next_page: page_token(found.next) })
 }
 

@@ -4,12 +4,10 @@
 //! The state keeps secrets sorted by name. A page in that order reads only its own entries, because the state skips
 //! earlier ones leaf by leaf (`state::counted`). Any other order, a search or a filter scans the whole store. Scans run
 //! on blocking threads, two at a time per process ([`SCANS_MAX`]), and return only the first [`DEPTH_MAX`] entries.
-//! From the second page on, the node caches the order ([`SortCache`](crate::caches::sorted::SortCache)), so reading
-//! all pages costs two or three scans instead of one per page.
+//! From the second page on, the node caches the order ([`Sorter`]), so reading all pages costs two scans, whatever is
+//! written meanwhile.
 
 use std::{
-    cmp::Ordering,
-    collections::BinaryHeap,
     sync::{Arc, LazyLock},
     time::Duration,
 };
@@ -20,7 +18,7 @@ use state::{
     record::{SecretRecord, StoreRecord},
 };
 use tokio::sync::Semaphore;
-use types::{AccountId, DEFAULT_STORE, Position, Scope, SecretId, SecretName, StoreId, StoreName};
+use types::{AccountId, DEFAULT_STORE, Position, Scope, SecretId, StoreId, StoreName};
 use wire::{
     ErrorKind,
     parse::{AccountTarget, ConsumerTarget, FieldError, StoreTarget},
@@ -29,7 +27,7 @@ use wire::{
 
 use super::bindings::BindingOwner;
 use crate::{
-    caches::sorted::{Filter, Order, Search, SortQuery, SortedIds},
+    caches::sorted::{DEPTH_MAX, Filter, Order, Search, SortQuery, Sorter},
     cluster::live::find_counted_domain,
     core::Core,
     error::{ApiError, IntoApi, shutting_down},
@@ -46,8 +44,6 @@ use crate::{
 const SCANS_MAX: usize = 2;
 /// The limit on queued scans. Further ones are rejected as busy.
 const WAITING_MAX: usize = 64;
-/// A scan sorts and returns at most this many entries, which bounds its memory.
-const DEPTH_MAX: u64 = 100_000;
 
 /// Selects a part of a list, and its order.
 #[derive(Clone, Debug, Default)]
@@ -204,18 +200,18 @@ pub(super) async fn secrets(
         return select_by_name(&core, &state, store, &window);
     }
 
+    core.recent.catch_up(state.position()).await;
     run_scan(move || {
         let live = if order == Order::Status {
             core.live_everywhere(&state, find_counted_domain(&state, store).as_ref())
         } else {
             None
         };
-        select_by_scan(
-            &core,
-            &state,
-            &window,
-            SortQuery { at: state.position(), live, store, order, descending: window.descending, exact, filter },
-        )
+        let query = SortQuery { store, order, descending: window.descending, exact, filter };
+        let is_active = |id| show::is_active(&core, &state, id, live, Position::default());
+        let sorter =
+            Sorter { cache: &core.sorted, recent: &core.recent, state: &state, query, live, is_active: &is_active };
+        select_by_scan(&core, &sorter, &window)
     })
     .await
 }
@@ -346,101 +342,27 @@ pub(super) fn show_secrets(
     found.iter().map(|(id, record)| show::secret(core, state, *id, record, live, Position::default())).collect()
 }
 
-/// A secret's sort position. Ties are broken by name.
-#[derive(PartialEq, Eq)]
-struct SortEntry {
-    key: SortKey,
-    name: SecretName,
-    id: SecretId,
-    descending: bool,
-}
-
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum SortKey {
-    Number(u64),
-    Text(String),
-}
-
-impl Ord for SortEntry {
-    fn cmp(&self, other: &Self) -> Ordering {
-        let order =
-            self.key.cmp(&other.key).then_with(|| self.name.cmp(&other.name)).then_with(|| self.id.cmp(&other.id));
-        if self.descending { order.reverse() } else { order }
-    }
-}
-
-impl PartialOrd for SortEntry {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-fn select_by_scan(
-    core: &Core,
-    state: &State,
-    window: &Window,
-    query: SortQuery,
-) -> Result<CountedPage<v1::Secret>, ApiError> {
-    let store = query.store;
-    let last = window.skip.saturating_add(window.take);
-    let ids = match core.sorted.find(&query) {
-        Some(ids) => ids,
-        // Many clients read only the first page, and sorting just that page is cheaper.
-        None if window.skip == 0 => Arc::new(sort_secrets(core, state, &query, to_usize(last.min(DEPTH_MAX)))?),
-        None => {
-            let ids = Arc::new(sort_secrets(core, state, &query, to_usize(DEPTH_MAX))?);
-            core.sorted.insert(query, &ids);
-            ids
-        }
-    };
+fn select_by_scan(core: &Core, sorter: &Sorter<'_>, window: &Window) -> Result<CountedPage<v1::Secret>, ApiError> {
+    let (skip, take) = (to_usize(window.skip), to_usize(window.take));
+    let ids = sorter.list(skip, take)?;
 
     // A page beyond `DEPTH_MAX` is an error, unless it starts after the last entry and so is empty.
-    if last > DEPTH_MAX && ids.total > window.skip {
+    if skip.saturating_add(take) > DEPTH_MAX && ids.total > window.skip {
         let message =
             format!("is beyond the first {DEPTH_MAX} entries. To page further, use `order=name` without a search");
         return Err(FieldError::new("page", message).into());
     }
 
     let mut found = Vec::new();
-    for id in ids.first.iter().skip(to_usize(window.skip)).take(to_usize(window.take)) {
-        if let Some(record) = state.secret(store, *id)? {
+    for id in ids.first.iter().skip(skip).take(take) {
+        if let Some(record) = sorter.state.secret(sorter.query.store, *id)? {
             found.push((*id, record));
         }
     }
-    Ok(CountedPage { items: show_secrets(core, state, &found)?, total: ids.total })
-}
-
-/// Reads every secret of the store. Returns the first `limit` that match, in their order, and counts all that match.
-fn sort_secrets(core: &Core, state: &State, query: &SortQuery, limit: usize) -> Result<SortedIds, ApiError> {
-    let SortQuery { live, store, order, descending, exact, filter, .. } = query;
-    // A max-heap of the `limit` smallest entries so far.
-    let mut first: BinaryHeap<SortEntry> = BinaryHeap::new();
-    let mut total = 0_u64;
-    for secret in state::read_all_pages(|after| state.secrets(*store, after, PAGE_MAX)) {
-        let (id, record) = secret?;
-        if !filter.matches(state, &record)? {
-            continue;
-        }
-        total += 1;
-
-        let key = match order {
-            // An exact name match comes first, whether the order is ascending or descending.
-            Order::Name => SortKey::Number(u64::from((exact.as_deref() == Some(record.name.as_str())) == *descending)),
-            Order::Comment => SortKey::Text(record.comment.as_str().to_owned()),
-            Order::Created => SortKey::Number(record.created.get()),
-            Order::Modified => SortKey::Number(record.modified.get()),
-            Order::Status => SortKey::Number(u64::from(!show::is_active(core, state, id, *live, Position::default()))),
-        };
-        first.push(SortEntry { key, name: record.name, id, descending: *descending });
-        if first.len() > limit {
-            first.pop();
-        }
-    }
-
-    Ok(SortedIds { first: first.into_sorted_vec().into_iter().map(|entry| entry.id).collect(), total })
+    Ok(CountedPage { items: show_secrets(core, sorter.state, &found)?, total: ids.total })
 }
 
 /// Converts a number of entries to `usize`. A number that is too large becomes the maximum.
-fn to_usize(number: u64) -> usize {
+pub(super) fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }

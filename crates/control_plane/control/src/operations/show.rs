@@ -368,6 +368,7 @@ pub(crate) fn consumer(consumer: &ConsumerRef, record: &ConsumerRecord) -> v1::C
         kind: v1::ConsumerKind::from(consumer.kind).into(),
         name: consumer.name.to_string(),
         created_ms: record.created.get(),
+        tokens: None,
     }
 }
 

@@ -4,6 +4,7 @@
 mod audit;
 mod backups;
 mod browse;
+mod cached_lists;
 mod cluster;
 mod deleted;
 mod departures;

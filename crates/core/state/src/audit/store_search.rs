@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use types::{AccountId, ConsumerRef, SecretName, StoreId, StoreName};
 
 use super::{
-    AuditChange, AuditEntry, AuditOutcome, AuditValue,
+    AuditChange, AuditEntry, AuditMark, AuditOutcome, AuditValue,
     fields::{ACCESS, AuditField, NODE_ROLE, ObjectKind, URL},
 };
 use crate::{
@@ -76,6 +76,12 @@ impl StoreSearch {
         self.is_about_store(entry) || (matches!(entry.outcome, AuditOutcome::Done { .. }) && self.changes_access(entry))
     }
 
+    /// An entry that matches has at least one of these.
+    pub fn list_marks(&self) -> impl Iterator<Item = AuditMark<'_>> {
+        let name = self.name.as_ref().map(|name| AuditMark::StoreName(name.as_str()));
+        [self.id.map(AuditMark::Store), name, Some(AuditMark::Access)].into_iter().flatten()
+    }
+
     /// Whether the entry is about a secret that had this name in the store.
     pub fn matches_secret_name(&self, entry: &AuditEntry, secret: &SecretName) -> bool {
         let is_target = self.is_target(entry)
@@ -141,6 +147,19 @@ impl StoreSearch {
 }
 
 impl AuditEntry {
+    /// Whether [`StoreSearch::changes_access`] may be true for some store.
+    pub(super) fn may_change_access(&self) -> bool {
+        let concerns_access = |change: &AuditChange| {
+            change.gives_or_takes_access() || change.object.starts_with(ObjectKind::Issuer.prefix())
+        };
+        self.changes().iter().any(concerns_access)
+            || CONSUMER_ACTIONS.contains(&self.action)
+            || self
+                .context
+                .as_ref()
+                .map_or_else(|| self.list_grants().next().is_some(), |context| context.changes_left_out > 0)
+    }
+
     /// The roles that the command grants or revokes, or that its token or member has.
     pub fn list_grants(&self) -> impl Iterator<Item = &Grant> {
         let held = self.detail.iter().flat_map(|detail| detail.rights.iter().flat_map(|rights| &rights.grants));
@@ -167,7 +186,7 @@ impl AuditChange {
     }
 
     /// For a change in a store's scope, returns the recorded names of the store and of the secret, which may be empty.
-    fn read_path(&self) -> Option<(&str, &str)> {
+    pub(super) fn read_path(&self) -> Option<(&str, &str)> {
         let as_object =
             [ObjectKind::Secret, ObjectKind::Store].iter().find_map(|kind| self.object.strip_prefix(kind.prefix()));
         let path = match as_object {

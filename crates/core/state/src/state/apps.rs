@@ -10,7 +10,7 @@ use types::{AccountId, BindingName, ConsumerKind, ConsumerName, ConsumerRef, Sto
 
 use super::{Page, State, lists::page, read_all_pages};
 use crate::{
-    Feature, Key, Prefix, Propagated, RecordError, TypedKey, key,
+    Feature, Key, Prefix, Propagated, RecordError, StoreBinding, TypedKey, key,
     limits::PAGE_MAX,
     record::{AppRecord, BindingTarget, BoundTo, DeletedAppRecord},
 };
@@ -28,8 +28,7 @@ impl Propagated {
         // Use the name that a store had when it was bound. Otherwise the Admin of a shared store could give it
         // precedence, by undeleting it under the consumer's name.
         let mut former = None;
-        for (_, target) in self.list_binding_targets(consumer)? {
-            let BindingTarget::Store { store, name } = target else { continue };
+        for StoreBinding { store, store_name: name, .. } in self.list_store_bindings(consumer)? {
             if name.as_str() != consumer.name.as_str() {
                 continue;
             }

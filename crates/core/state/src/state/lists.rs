@@ -350,6 +350,10 @@ impl State {
         found.filter_map(Result::transpose).collect()
     }
 
+    pub fn count_consumer_tokens(&self, consumer: &ConsumerRef) -> usize {
+        self.scan_control(&Prefix::consumer_tokens(consumer)).count()
+    }
+
     /// The consumers that have a secret or store bound, with the names that they use for it. At most [`PAGE_MAX`] are
     /// returned.
     pub fn bound_by(&self, target: BoundTo) -> Vec<(ConsumerRef, BindingName)> {

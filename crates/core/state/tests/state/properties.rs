@@ -290,6 +290,14 @@ fn assert_consistent(state: &State) {
             *account_bytes.entry(owner.account).or_insert(0) += (key.as_bytes().len() + bytes.len()) as u64 + 128;
         }
 
+        if let Ok(TypedKey::Consumer { consumer }) = key.decode() {
+            let mut scanned = state.list_binding_targets(&consumer).unwrap();
+            scanned.retain(|(_, target)| matches!(target.bound_to(), BoundTo::Store(_)));
+            let indexed = state.list_store_bindings(&consumer).unwrap().into_iter();
+            let scanned = scanned.into_iter().map(|(name, target)| (name, target.store()));
+            assert!(indexed.map(|bound| (bound.name, bound.store)).eq(scanned), "the index of bindings differs");
+        }
+
         match key.decode().unwrap() {
             TypedKey::Secret { store, secret } => {
                 let record = state.secret_even_deleting(store, secret).unwrap().unwrap();

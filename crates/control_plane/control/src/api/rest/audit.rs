@@ -147,7 +147,7 @@ async fn search_events(core: Arc<Core>, call: Call, query: EventQuery) -> Result
         let single_entry =
             Span { cursor: Some(sequence.saturating_add(1)), newest_first: true, limit: 1, since: None, before: None };
         let Page { items, .. } = audit::read_log(&core, move |log| {
-            audit::scan(log, &single_entry, |entry, _| {
+            audit::scan(log, &single_entry, audit::Skipper::default(), |entry, _| {
                 Some(if entry.sequence == sequence {
                     renderer.events(&filter, &visibility, entry, Format::V2)
                 } else {

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use state::{
     BoundSecret, CommandBody, NewValue, RecordError, State,
-    record::{AppRecord, BindingTarget, BoundTo},
+    record::{AppRecord, BoundTo},
     target::{SecretEffect, StoreEffect, Target},
 };
 use types::{
     ConsumerRef, SecretId, StoreId, join_first,
-    variables::{NameRisk, Origin, Source, Status, Variable},
+    variables::{NameRisk, Origin, Source, Status, Variable, name_variable},
 };
 use wire::{reason, v1::Warning};
 
@@ -50,6 +50,8 @@ struct AppliedChange {
 enum Subject {
     /// Any variable of this consumer.
     Consumer(ConsumerRef),
+    /// One variable of this consumer, whose binding to a single secret changes.
+    Binding(ConsumerRef, String),
     /// The existence or the scopes of a store.
     Store(StoreId),
     Secrets {
@@ -75,6 +77,11 @@ impl VariableChange {
         let has_readers = |store| !state.list_store_readers(store, 1).is_empty();
         let subject = match body.target() {
             Target::App(_) if body.kind() == state::CommandKind::RenameApp => return None,
+            Target::Binding(consumer, name, None | Some((_, BoundTo::Secret(_))))
+                if state.list_store_bindings(consumer).is_ok_and(|all| all.iter().all(|bound| bound.name != *name)) =>
+            {
+                Subject::Binding(consumer.clone(), name_variable(name.as_str()))
+            }
             Target::Binding(consumer, ..) | Target::App(consumer) => Subject::Consumer(consumer.clone()),
             Target::NewApp(new) => Subject::Consumer(new.consumer.clone()),
             Target::Store(_, store, StoreEffect::Edit | StoreEffect::Delete) => {
@@ -168,7 +175,7 @@ impl AppliedChange {
     fn plan_check(&self, after: &State) -> Result<Check, RecordError> {
         let before = &self.before;
         let (store, names, single) = match &self.subject {
-            Subject::Consumer(consumer) => {
+            Subject::Consumer(consumer) | Subject::Binding(consumer, _) => {
                 return Ok(Check { consumers: BTreeSet::from([consumer.clone()]), limit: 1, names: None });
             }
             Subject::Store(store) => (*store, ChangedNames::of_store(before, after, *store)?, &[][..]),
@@ -215,6 +222,9 @@ impl AppliedChange {
             let candidates =
                 names.as_mut().map(|names| names.find_candidates(after, consumer, own_store)).transpose()?;
             let mut sentences = match candidates {
+                None if let Subject::Binding(_, name) = &self.subject => {
+                    comparison.describe(Some(&BTreeSet::from([name.clone()])))?
+                }
                 None => comparison.describe(None)?,
                 Some(Candidates::None) => Vec::new(),
                 Some(Candidates::Own(names)) => comparison.describe(Some(&names))?,
@@ -246,8 +256,7 @@ impl AppliedChange {
 
     /// A consumer with only single bindings, such as a Worker, changes its variables only when somebody names them.
     fn binds_whole_store(&self, after: &State, consumer: &ConsumerRef) -> Result<bool, RecordError> {
-        let targets = [self.before.list_binding_targets(consumer)?, after.list_binding_targets(consumer)?].concat();
-        Ok(targets.iter().any(|(_, target)| matches!(target, BindingTarget::Store { .. })))
+        Ok(!self.before.list_store_bindings(consumer)?.is_empty() || !after.list_store_bindings(consumer)?.is_empty())
     }
 }
 

@@ -19,9 +19,6 @@ use crate::{
     },
 };
 
-/// A draft changes at most this many variables. The filter finds further ones on the server.
-const ROWS_MAX: usize = 1000;
-
 /// The plain values on a page, by store and then by name.
 type PlainValues = BTreeMap<String, BTreeMap<String, Vec<u8>>>;
 
@@ -37,10 +34,11 @@ pub(super) async fn render_card(
     all: &[v1::AppVariable],
     may_write: bool,
 ) -> Result<Html, Problem> {
-    let is_cut = all.len() > ROWS_MAX;
+    let is_cut = all.len() > ROWS as usize;
     let search = request.query.text("search").to_ascii_uppercase().replace('-', "_");
-    let shown = all.iter().filter(|variable| !is_cut || variable.name.to_ascii_uppercase().contains(&search));
-    let shown: Vec<_> = shown.take(ROWS_MAX).collect();
+    let found: Vec<_> =
+        all.iter().filter(|variable| !is_cut || variable.name.to_ascii_uppercase().contains(&search)).collect();
+    let shown: Vec<_> = found.iter().copied().skip(request.row_offset() as usize).take(ROWS as usize).collect();
 
     let table = Table { request, plain: fetch_plain(request, &shown).await?, may_write };
     let store_url = |rest| request.account_url(&format!("/stores/{}{rest}", encode(&app.store_name)));
@@ -62,12 +60,7 @@ pub(super) async fn render_card(
                 }
             }
             (table.render(app, &shown))
-            @if is_cut {
-                div.pager {
-                    (ui::number(shown.len() as u64)) " of " (ui::number(all.len() as u64))
-                    " variables. Press Enter in the filter to search all."
-                }
-            }
+            (ui::pager::by_number(request, found.len() as u64))
         }
         script type="module" src="/assets/editor.js" {}
     })

@@ -219,7 +219,8 @@ fn check_shadowing(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef,
     let is_shadowed =
         |key| matches!(key, TypedKey::SecretName { name, .. } if name.as_str().replace('-', "_") == variable);
 
-    for key in view.state.keys_of::<key::Binding>(&Prefix::bindings(consumer)) {
+    for bound in view.state.list_store_bindings(consumer)? {
+        let key = key::Binding { consumer: consumer.clone(), name: bound.name };
         let Some(BindingRecord { target: BindingTarget::Store { store, .. }, .. }) = view.read(key)? else { continue };
         let may_replace =
             gate::permit(view, identity, CommandKind::Unbind.right(), GrantScope::Store(consumer.account, store))
