@@ -35,6 +35,7 @@ mod interner;
 mod journal;
 mod listing;
 mod local_users;
+mod old_tags;
 mod path;
 mod pods;
 mod prepare;

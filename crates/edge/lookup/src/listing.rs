@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use state::{
     Propagated, RecordError,
     limits::PAGE_MAX,
-    record::{BindingTarget, BoundTo, SecretRecord, VersionEntry},
+    record::{BindingTarget, BoundTo, SecretRecord},
 };
 use types::{
     BindingName, ConsumerKind, ConsumerRef, Position, Scope, SecretId, SecretName, SecretScopes, StoreId, Version,
@@ -20,8 +20,9 @@ use wire::{
 use crate::{
     Caller, Lookup, LookupError, Tag,
     access::holders::{Holding, UseReport},
+    old_tags::TaggedVersion,
     prepare::{check_domain, check_freshness, check_not_revoked, find_staged, identify_caller},
-    serving::View,
+    serving::{Serving, View},
 };
 
 /// The maximum number of names in one list.
@@ -100,7 +101,7 @@ impl Lookup {
         let mut values = Vec::new();
         let mut has_candidate = false;
         let now = serving.clock().wall();
-        for (id, record, entry) in find_tagged_versions(view, &consumer, tags.keys().copied().collect())? {
+        for (id, record, entry) in find_tagged_versions(serving, view, &consumer, tags.keys().copied().collect())? {
             has_candidate |= record.candidate == Some(entry.version);
             let mut holding = Holding::new(record.store, entry.version, entry.value_id.tag(), now);
             holding.is_untried = report.untried_tags.contains(&holding.tag);
@@ -123,10 +124,11 @@ impl Lookup {
 
 /// Finds the versions that have these tags, among the secrets that a consumer can read.
 fn find_tagged_versions(
+    serving: &Serving,
     view: &View,
     consumer: &ConsumerRef,
     tags: BTreeSet<u64>,
-) -> Result<Vec<(SecretId, SecretRecord, VersionEntry)>, LookupError> {
+) -> Result<Vec<TaggedVersion>, LookupError> {
     let mut found = Vec::new();
     let mut missing = tags.clone();
     let mut with_history = Vec::new();
@@ -140,15 +142,8 @@ fn find_tagged_versions(
         }
     })?;
 
-    // Older versions cost a read each. A client that is behind mostly has them from the secrets that changed last.
-    with_history.sort_by_key(|(_, record)| std::cmp::Reverse(record.modified));
-    for (id, record) in with_history {
-        if missing.is_empty() {
-            break;
-        }
-        let tagged =
-            view.state.versions(id, &record)?.into_iter().filter(|entry| missing.remove(&entry.value_id.tag()));
-        found.extend(tagged.map(|entry| (id, record.clone(), entry)));
+    if !missing.is_empty() {
+        found.extend(serving.old_tags.find(&view.state, consumer, missing, with_history, serving.clock().wall())?);
     }
     Ok(found)
 }

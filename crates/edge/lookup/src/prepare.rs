@@ -490,6 +490,15 @@ pub(crate) fn find_staged(
 /// Finds the requested version and the id of its value. An edge that a rollout has reached responds as if the candidate
 /// were promoted. Other nodes hide the candidate.
 pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -> Result<Chosen, LookupError> {
+    choose_among(permitted, wanted, |version| permitted.view.state.version(permitted.id, &permitted.secret, version))
+}
+
+/// Like [`choose_version`], for a caller that has read the versions.
+pub(crate) fn choose_among(
+    permitted: &Permitted<'_>,
+    wanted: &LookupTarget,
+    find: impl FnOnce(Version) -> Result<Option<VersionEntry>, state::RecordError>,
+) -> Result<Chosen, LookupError> {
     let secret = &permitted.secret;
     let staged = find_staged(permitted.view, permitted.id, secret)?;
     let (current, previous, hidden) = match staged {
@@ -508,7 +517,7 @@ pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -
         VersionChoice::Exact(version) => Some(version),
     };
 
-    let entry = version.map_or(Ok(None), |version| permitted.view.state.version(permitted.id, secret, version))?;
+    let entry = version.map_or(Ok(None), find)?;
     let entry = entry.ok_or_else(|| LookupError::NoSuchVersion {
         binding: wanted.binding.clone(),
         secret: wanted.secret.clone(),

@@ -31,6 +31,7 @@ use crate::{
     Age, Caller, Checkpoint, LookupError,
     access::{Accesses, table::AccessTable},
     journal::Journal,
+    old_tags::OldTags,
     pods::PodTokens,
     prepared::{CACHE_BYTES_DEFAULT, PreparedLookups, SWEEP_INTERVAL},
     rollout_health::RolloutHealth,
@@ -114,6 +115,7 @@ pub struct Serving {
     pub(crate) branches: BranchCache,
     pub(crate) health: RolloutHealth,
     pub(crate) table: AccessTable,
+    pub(crate) old_tags: OldTags,
     pub(crate) accesses: Mutex<Accesses>,
     pub(crate) pod_tokens: PodTokens,
     /// Set once this node learns from the replication stream that it is revoked.
@@ -140,6 +142,7 @@ impl Serving {
             branches: BranchCache::default(),
             health: RolloutHealth::default(),
             table: AccessTable::default(),
+            old_tags: OldTags::default(),
             accesses: Mutex::default(),
             pod_tokens: PodTokens::default(),
             revoked: AtomicBool::new(false),

@@ -27,7 +27,7 @@ use self::branches::{Branch, Branches};
 use crate::{
     Authorized, Caller, FreshnessTarget, Lookup, LookupError, LookupTarget, Query, VersionChoice,
     disk_reads::{read_blocking, read_cached},
-    prepare::{check_permission, choose_version},
+    prepare::{check_permission, choose_among, choose_version},
     serving::View,
 };
 
@@ -142,15 +142,16 @@ impl Tree<'_> {
         let permitted = check_permission(self.lookup.serving(), self.view, &query)
             .map_err(|error| self.lookup.deny(self.caller, Some(&wanted), error))?;
 
-        let is_served = |version| {
-            choose_version(&permitted, &LookupTarget { which: VersionChoice::Exact(version), ..wanted.clone() }).is_ok()
+        let is_served = |entry: &&state::record::VersionEntry| {
+            let exact = LookupTarget { which: VersionChoice::Exact(entry.version), ..wanted.clone() };
+            choose_among(&permitted, &exact, |_| Ok(Some(**entry))).is_ok()
         };
         let versions = self
             .view
             .state
             .versions(permitted.id, &permitted.secret)?
             .iter()
-            .filter(|entry| is_served(entry.version))
+            .filter(is_served)
             .map(|entry| (entry.version, entry.created))
             .collect();
 

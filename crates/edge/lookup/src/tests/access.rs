@@ -153,3 +153,23 @@ fn holder_of_an_evicted_version_stays_listed_unlike_one_of_a_destroyed_version()
     fixture.publish();
     assert_eq!(list_holders(&fixture), ["v1?"]);
 }
+
+#[test]
+fn repeated_report_of_an_old_or_unknown_value_reads_no_history() {
+    let mut fixture = Fixture::new();
+    let caller = process(1, ReaderKind::Unmarked, None);
+    let first = read(&fixture, &caller);
+    for _ in 0..3 {
+        rotate(&mut fixture);
+    }
+    let id = fixture.first();
+    fixture.edit(id, |record| record.modified = types::UnixMillis::default());
+    fixture.publish();
+
+    let count_scans = |tag| {
+        let ((), reads) = state::trace_reads(|| report_use(&fixture, &caller, tag, false));
+        reads.iter().filter(|read| read.is_scan && read.keyspace == state::Keyspace::Value.number()).count()
+    };
+    assert_eq!([!first, !first, first, first].map(count_scans), [1, 0, 1, 0]);
+    assert_eq!(list_holders(&fixture), ["v1 pid=1"]);
+}
