@@ -254,6 +254,10 @@ impl Propagated {
             self.change(key, content);
         }
 
+        if let Layout::InMemory(buckets) = &mut self.layout {
+            buckets.follow_growth(&self.records, self.changed.sequence());
+        }
+
         let header = &set.header;
         self.head = ChainHead { chain: header.chain, position: header.position, hash: set.hash, time: header.time };
     }

@@ -60,8 +60,9 @@ use crate::{
     map::Keyspaces,
     propagated::{decode_content, decode_summary},
     record::{
-        AuditHeadRecord, AuthorityRecord, DekRecord, DekState, EnvelopeRecord, HeadRecord, JoinTokenRecord,
-        OperatorTokenRecord, OutcomeRecord, RequestOwner, RequestRecord, SecretSummary, TotalsRecord, UsageRecord,
+        AuditHeadRecord, AuthorityRecord, DekRecord, DekState, EnvelopeRecord, HeadRecord, JobKind, JobRecord,
+        JoinTokenRecord, OperatorTokenRecord, OutcomeRecord, RequestOwner, RequestRecord, SecretSummary, TotalsRecord,
+        UsageRecord,
     },
     request_cache::RequestCache,
 };
@@ -329,12 +330,17 @@ impl State {
     }
 
     /// The oldest unfinished background job. The leader proposes a [`Step`](crate::CommandBody::Step) for it until no
-    /// job is left.
+    /// job is left. The conversion of versions comes last, because nobody waits for it.
     pub fn next_job(&self) -> Option<JobId> {
-        self.keys(&Prefix::keyspace(Keyspace::Job)).find_map(|key| match key {
-            TypedKey::Job { job } => Some(job),
-            _ => None,
-        })
+        let is_conversion = |job: &JobId| {
+            matches!(
+                self.read_control(key::Job { job: *job }),
+                Ok(Some(JobRecord { kind: JobKind::SeparateVersions { .. }, .. }))
+            )
+        };
+        let all = Prefix::keyspace(Keyspace::Job);
+        let jobs = || self.keys_of(&all).map(|key::Job { job }| job);
+        jobs().find(|job| !is_conversion(job)).or_else(|| jobs().next())
     }
 
     /// How many values were sealed under a data key.

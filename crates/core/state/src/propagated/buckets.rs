@@ -30,6 +30,8 @@ use crate::{
 pub const BUCKETS: u16 = 4096;
 /// The number of keys that a thread hashes at a time.
 const HASH_BATCH_SIZE: usize = 1024;
+/// The tree catches up whenever the state has gained this many records.
+const GROWTH_STEP: usize = 1024;
 const FANOUT: usize = 16;
 const BUCKET_LABEL: &str = "cinnabar bucket v1";
 
@@ -293,6 +295,8 @@ pub(super) struct LazyBuckets {
     checkpoint: Arc<Mutex<Checkpoint>>,
     /// The root of this version, which its clones share.
     root: Arc<OnceLock<Hash>>,
+    /// The number of records when [`LazyBuckets::follow_growth`] last caught up.
+    followed_len: usize,
 }
 
 impl LazyBuckets {
@@ -301,7 +305,7 @@ impl LazyBuckets {
         let buckets = Buckets::from_sorted(&records);
         let records = Keyspaces::from_records(records);
         let checkpoint = Checkpoint { buckets, records: records.clone(), sequence: 0 };
-        (Self { checkpoint: Arc::new(checkpoint.into()), root: Arc::default() }, records)
+        (Self { checkpoint: Arc::new(checkpoint.into()), root: Arc::default(), followed_len: records.len() }, records)
     }
 
     /// Call this whenever a record changes.
@@ -309,6 +313,19 @@ impl LazyBuckets {
         match Arc::get_mut(&mut self.root) {
             Some(root) => drop(root.take()),
             None => self.root = Arc::default(),
+        }
+    }
+
+    /// Catches up if the state has grown much. Otherwise the buckets would grow on the blocking threads that ask for roots,
+    /// and the allocator would keep the outgrown memory for each of those threads.
+    pub(super) fn follow_growth(&mut self, records: &Keyspaces, sequence: u64) {
+        self.followed_len = self.followed_len.min(records.len());
+        if records.len() >= self.followed_len + GROWTH_STEP
+            && let Ok(mut shared) = self.checkpoint.try_lock()
+            && shared.sequence <= sequence
+        {
+            shared.move_to(records, sequence);
+            self.followed_len = records.len();
         }
     }
 

@@ -138,3 +138,13 @@ fn edge_fills_the_gap_of_a_backup_from_before_the_conversion() {
         assert_eq!(restored.versions, lost.versions);
     }
 }
+
+#[test]
+fn later_job_does_not_wait_for_the_conversion() {
+    let (mut fixture, _) = upgrade_with_secrets(600, 1);
+    let conversion = fixture.state.next_job();
+    assert_eq!(fixture.limit_versions(2), "ok");
+
+    assert!(fixture.state.is_trimming(store("main")).unwrap());
+    assert!(fixture.state.next_job() > conversion);
+}
