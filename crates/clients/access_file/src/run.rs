@@ -47,7 +47,7 @@ struct Progress {
     has_failed: Cell<bool>,
 }
 
-type FailedStep<'a> = (&'a Step, ClientError);
+type FailedStep<'a> = (&'a Step, Box<ClientError>);
 
 pub(crate) async fn run_steps(session: &Session, client: &Client, steps: &[Step]) -> Result<(), Failure> {
     let total = steps.len();
@@ -93,7 +93,7 @@ async fn run_lane<'a>(
         show_progress();
         if let Err(error) = step.run(client).await {
             progress.has_failed.set(true);
-            return Err((step, error));
+            return Err((step, Box::new(error)));
         }
         progress.done.update(|done| done + 1);
     }

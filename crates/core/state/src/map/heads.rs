@@ -131,7 +131,7 @@ mod tests {
                     }
                     Err(index) if keys.len() <= NODE_MAX => {
                         keys.insert(index, key.clone());
-                        if !heads.insert(index, &key) || keys.len() % 5 == 0 {
+                        if !heads.insert(index, &key) || keys.len().is_multiple_of(5) {
                             heads = Heads::new(keys.iter());
                         }
                     }
