@@ -13,8 +13,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
-use ed25519_dalek::{Signer as _, VerifyingKey};
+use ed25519_dalek::{Signature, Signer as _, VerifyingKey};
 use seams::{
     Entropy,
     mutation::{self, Mutation},
@@ -152,10 +151,8 @@ pub fn is_valid_signature(key: &[u8; 32], bytes: &[u8], signature: &[u8]) -> boo
     VerifyingKey::from_bytes(key).is_ok_and(|key| is_signed_by(&key, bytes, signature))
 }
 
-/// This is the largest cost of a change on an edge, and AWS-LC takes half the time of `ed25519_dalek`. It accepts a key of
-/// small order, for which anybody can sign, so that is ruled out first.
 fn is_signed_by(key: &VerifyingKey, bytes: &[u8], signature: &[u8]) -> bool {
-    !key.is_weak() && UnparsedPublicKey::new(&ED25519, key.as_bytes()).verify(bytes, signature).is_ok()
+    Signature::from_slice(signature).is_ok_and(|signature| key.verify_strict(bytes, &signature).is_ok())
 }
 
 /// An edge's trust anchor: the hash of a signer set, and the recovery key if the edge knows it.
