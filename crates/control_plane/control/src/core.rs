@@ -101,6 +101,7 @@ pub(crate) struct Parts {
     pub(crate) watches: crate::request::limits::OpenWatches,
     pub(crate) sorted: SortCache,
     pub(crate) searched: SearchCache,
+    pub(crate) creators: Arc<Mutex<state::review::CreatorIndex>>,
     pub(crate) projects: ProjectCache,
     /// Each has one permit, which serializes the field writes of the secrets whose ids select it.
     pub(crate) field_queues: [Semaphore; 64],

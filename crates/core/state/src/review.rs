@@ -15,6 +15,7 @@
 //! which exist only in each machine's configuration.
 
 mod changes;
+mod creators;
 mod inventory;
 mod overlaps;
 mod person;
@@ -24,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{AccountId, ConsumerKind, ConsumerRef, StoreId, UnixMillis};
 
 pub use changes::{AccessChange, Readable, Targets, compare_access, list_other_readers};
+pub use creators::CreatorIndex;
 pub use overlaps::RuleOverlaps;
 pub use person::{Person, Relation};
 

@@ -260,6 +260,7 @@ impl Control {
             watches: Default::default(),
             sorted: SortCache::default(),
             searched: Default::default(),
+            creators: Default::default(),
             field_queues: std::array::from_fn(|_| Semaphore::new(1)),
             uploads: Arc::new(Semaphore::new(crate::api::large::UPLOADS_MAX)),
             saves: Arc::new(Semaphore::new(SAVES_MAX)),

@@ -56,11 +56,12 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListAccessRequest) -> Re
     let (after, size) = parse_page(message.page)?;
     let wanted = Wanted { after, size };
 
+    let creators = core.creators.clone();
     let review = scan_newest_state(&core, &call, move |state, caller, now| match target {
         Target::Store(store) => review_store(state, caller, now, store, &wanted),
         Target::Consumer(consumer) => review_consumer(state, caller, now, consumer, &wanted),
         Target::Person(name) => {
-            let Review { entries, summary } = person::review(state, caller, now, &name)?;
+            let Review { entries, summary } = person::review(&creators, state, caller, now, &name)?;
             wanted.show(entries, summary, Ok)
         }
     });

@@ -20,7 +20,7 @@ pub struct OwnershipRecord {
 stored!(OwnershipRecord, "an ownership record");
 
 /// An operator token or login, with what identifies its holder.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Actor {
     pub token: TokenId,
     pub name: PrincipalName,

@@ -19,7 +19,16 @@ impl State {
         let consumers = Vec::from_iter(
             self.keys_of(&Prefix::keyspace(Keyspace::Consumer)).map(|key::Consumer { consumer }| consumer),
         );
-        let mut inventory = Inventory::collect(self, now, self.list_read_grants(None), &consumers)?;
+        self.list_access_with(&consumers, now)
+    }
+
+    /// Like [`State::list_access`], as if there were no other consumers.
+    pub(super) fn list_access_with(
+        &self,
+        consumers: &[ConsumerRef],
+        now: UnixMillis,
+    ) -> Result<Vec<AccessEntry>, RecordError> {
+        let mut inventory = Inventory::collect(self, now, self.list_read_grants(None), consumers)?;
         inventory.add_sso_users()?;
         inventory.add_join_tokens_and_nodes()?;
         inventory.add_worker_versions()?;

@@ -49,25 +49,34 @@ pub struct Person {
 }
 
 impl Person {
-    /// `name` is an e-mail address, the name of a member or token, a subject, or a token's id.
-    pub fn find(state: &State, entries: &[AccessEntry], name: &str) -> Result<Self, RecordError> {
-        let mut person = Self {
+    /// A person of whom only the name is known.
+    pub(super) fn named(name: &str) -> Self {
+        Self {
             name: name.to_lowercase(),
             token: name.parse().ok(),
             subjects: BTreeSet::new(),
             rules: BTreeSet::new(),
             linked_members: BTreeSet::new(),
             is_group: false,
-        };
+        }
+    }
+
+    /// Whether `actor` is a login under this person's name. `name` is that name in its own case, which matters in a subject.
+    pub(super) fn has_name_of(&self, actor: &Actor, name: &str) -> bool {
+        let subject = actor.subject.as_ref();
+        subject.is_some_and(|subject| actor.name.is_called(name) || subject.id == name || self.has_label_of(actor))
+    }
+
+    /// `name` is an e-mail address, the name of a member or token, a subject, or a token's id.
+    pub fn find(state: &State, entries: &[AccessEntry], name: &str) -> Result<Self, RecordError> {
+        let mut person = Self::named(name);
         let rules: Vec<_> = read_all_pages(|after| state.rules(None, after, PAGE_MAX)).collect::<Result<_, _>>()?;
         person.is_group = person.names_group(&rules);
 
-        // Collect the subjects of their present and past logins. A subject is case-sensitive.
+        // Collect the subjects of their present and past logins.
         for actor in entries.iter().flat_map(|entry| entry.actor.iter().chain(&entry.ownership.creators)) {
-            if let Some(subject) = &actor.subject
-                && (actor.name.is_called(name) || subject.id == name || person.has_label_of(actor))
-            {
-                person.subjects.insert(subject.clone());
+            if person.has_name_of(actor, name) {
+                person.subjects.extend(actor.subject.clone());
             }
         }
 
@@ -179,7 +188,7 @@ impl Person {
         types::PrincipalName::split_label(actor.name.as_str()).is_some_and(|(label, _)| self.is_named(label))
     }
 
-    fn is_named(&self, name: &str) -> bool {
+    pub(super) fn is_named(&self, name: &str) -> bool {
         name.to_lowercase() == self.name
     }
 }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test fails by panicking")]
 
 mod churn;
+mod creators;
 mod expired_tokens;
 mod fixture;
 mod formats;

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use parking_lot::Mutex;
 use state::{
     AccessItem, Grant, GrantScope, Right, State,
     limits::PAGE_MAX,
     read_all_pages,
-    review::{AccessEntry, AccessPath, Person, Relation, Reviewer, ValueAccess},
+    review::{AccessEntry, AccessPath, CreatorIndex, Person, Relation, Reviewer, ValueAccess},
 };
 use types::{PrincipalName, UnixMillis};
 use wire::{parse, v1};
@@ -19,14 +20,39 @@ pub(super) fn parse_name(name: &str) -> Result<PrincipalName, ApiError> {
     Ok(parse::name("person", name.trim().replace(' ', "_"))?)
 }
 
-pub(super) fn review(state: &State, caller: &Caller, now: UnixMillis, name: &str) -> Result<Review, ApiError> {
+pub(super) fn review(
+    index: &Mutex<CreatorIndex>,
+    state: &State,
+    caller: &Caller,
+    now: UnixMillis,
+    name: &str,
+) -> Result<Review, ApiError> {
     if !caller.grants().iter().any(|grant| caller.may(Right::ReadTokens, grant.scope.clone())) {
         caller.require_right(Right::ReadTokens, GrantScope::Cluster)?;
     }
 
-    let entries = state.list_access(now)?;
-    let person = Person::find(state, &entries, parse_name(name)?.as_str())?;
+    let name = parse_name(name)?;
+    let (person, entries) = index.lock().find_person(state, now, name.as_str())?;
+    let review = review_entries(state, caller, now, &person, entries)?;
 
+    let review_all = || {
+        let all = state.list_access(now).ok()?;
+        review_entries(state, caller, now, &Person::find(state, &all, name.as_str()).ok()?, all).ok()
+    };
+    types::debug_invariant!(
+        review_all().is_none_or(|whole| (&whole.entries, &whole.summary) == (&review.entries, &review.summary)),
+        "the index of creators has changed a review"
+    );
+    Ok(review)
+}
+
+fn review_entries(
+    state: &State,
+    caller: &Caller,
+    now: UnixMillis,
+    person: &Person,
+    entries: Vec<AccessEntry>,
+) -> Result<Review, ApiError> {
     let mut review = Review::default();
     let mut all_paths = BTreeSet::new();
     for mut entry in entries {
@@ -53,7 +79,7 @@ pub(super) fn review(state: &State, caller: &Caller, now: UnixMillis, name: &str
         let relation = match relation {
             Relation::Own => "own",
             Relation::Linked => "linked",
-            Relation::Created if descends_from_caller(state, caller, &person, &entry)? => "yours",
+            Relation::Created if descends_from_caller(state, caller, person, &entry)? => "yours",
             Relation::Created => "created",
             Relation::Added => "added",
             Relation::Provider => "provider",
