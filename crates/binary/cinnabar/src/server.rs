@@ -2,6 +2,7 @@
 
 mod dev;
 mod gateway;
+mod memory;
 mod nodes;
 mod self_test;
 mod setup;

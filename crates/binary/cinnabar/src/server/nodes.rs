@@ -37,6 +37,7 @@ pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<
     let metrics = start_telemetry(&config.log)?;
     let signals = listen_for_stop();
     tokio::spawn(log_while_disk_hangs(config.node.data_dir.clone()));
+    super::memory::start_purging();
 
     // Decrypt the node's keys, and join the cluster if necessary.
     let keys = tokio::select! {
@@ -115,6 +116,7 @@ pub(crate) async fn edge(arguments: &ServerArgs, passed: PassedSockets) -> Resul
     let metrics = reject_clients_on_failure(start_telemetry(&config.log), &passed).await?;
     let signals = listen_for_stop();
     tokio::spawn(log_while_disk_hangs(config.node.data_dir.clone()));
+    super::memory::start_purging();
 
     let starting = async {
         let store = KeyStore::edge(&config).with_config_file(&arguments.config);

@@ -22,6 +22,9 @@ const WRITERS: [u32; 2] = [1, 64];
 /// A cluster that is still busy after this many checks is measured anyway.
 const MAX_IDLE_CHECKS: u32 = 20;
 
+/// Memory is read after this time, so that it does not include the buffers of the last few seconds.
+const SETTLING_TIME: Duration = Duration::from_secs(10);
+
 /// The results for one system. Memory and disk are per node.
 struct Footprint {
     system: &'static str,
@@ -112,7 +115,7 @@ fn summarise(plan: &Plan, stored: u32, footprints: &[Footprint]) -> [Section; 2]
     });
 
     let title = format!("{} secrets of {} bytes, for each node", stored, plan.value_bytes);
-    let note = "Resident memory of the process, and what is allocated on the disk for all of its files, empty space \
+    let note = "Resident memory of the process ten seconds later, and what is allocated on the disk for all of its files, empty space \
          that was preallocated included. One round.";
     let sizes = Section::from_rounds(&title, note, RatioBasis::Bytes, "etcd", &[rows.collect()]);
 
@@ -156,7 +159,7 @@ async fn measure_etcd(plan: &Plan, stored: u32, system: &'static str, programs: 
     filling.join_all().await;
 
     let nodes = etcd.pids().len() as f64;
-    let memory = resident_bytes(&etcd.pids()) as f64 / nodes;
+    let memory = read_settled_memory(&etcd.pids()).await as f64 / nodes;
     let disk = disk_bytes(dir.path()) as f64 / nodes;
 
     let clock = RealClock::new();
@@ -164,7 +167,7 @@ async fn measure_etcd(plan: &Plan, stored: u32, system: &'static str, programs: 
     etcd.restart().await;
     let restart_us = (clock.monotonic() - began).as_secs_f64() * 1e6;
 
-    let memory_after = resident_bytes(&etcd.pids()) as f64 / nodes;
+    let memory_after = read_settled_memory(&etcd.pids()).await as f64 / nodes;
     Footprint { system, promise: "three nodes, plain text", memory, disk, restart_us, memory_after }
 }
 
@@ -180,7 +183,7 @@ async fn measure_redis(plan: &Plan, stored: u32) -> Footprint {
     };
     futures::future::join_all((0..FILL_CONCURRENCY).map(|caller| fill(caller, connection.clone()))).await;
 
-    let memory = resident_bytes(&redis.pids()) as f64;
+    let memory = read_settled_memory(&redis.pids()).await as f64;
     let disk = disk_bytes(dir.path()) as f64;
 
     let clock = RealClock::new();
@@ -188,7 +191,7 @@ async fn measure_redis(plan: &Plan, stored: u32) -> Footprint {
     redis.restart().await;
     let restart_us = (clock.monotonic() - began).as_secs_f64() * 1e6;
 
-    let memory_after = resident_bytes(&redis.pids()) as f64;
+    let memory_after = read_settled_memory(&redis.pids()).await as f64;
     Footprint {
         system: "Redis",
         promise: "one node, plain text, a log synced once a second",
@@ -203,7 +206,7 @@ async fn measure_cinnabar(cinnabar: &mut Cinnabar, system: &'static str) -> Foot
     let names = cinnabar.fleet.leader_first().await.expect("a leader");
     let nodes = names.len() as f64;
     let disk = names.iter().map(|name| disk_bytes(&cinnabar.fleet.data(name))).sum::<u64>() as f64 / nodes;
-    let memory = resident_bytes(&cinnabar.voters().await) as f64 / nodes;
+    let memory = read_settled_memory(&cinnabar.voters().await).await as f64 / nodes;
 
     for name in &names {
         cinnabar.fleet.kill_node(name).expect("a voter");
@@ -213,10 +216,11 @@ async fn measure_cinnabar(cinnabar: &mut Cinnabar, system: &'static str) -> Foot
     cinnabar.fleet.start_nodes(&names).await.expect("the voters start");
     let restart_us = (clock.monotonic() - began).as_secs_f64() * 1e6;
 
-    let memory_after = resident_bytes(&cinnabar.voters().await) as f64 / nodes;
+    let memory_after = read_settled_memory(&cinnabar.voters().await).await as f64 / nodes;
     Footprint { system, promise: "three nodes, encrypted, with audit log", memory, disk, restart_us, memory_after }
 }
 
-fn resident_bytes(pids: &[u32]) -> u64 {
+async fn read_settled_memory(pids: &[u32]) -> u64 {
+    RealClock::new().sleep(SETTLING_TIME).await;
     pids.iter().map(|pid| bench::memory(*pid).0).sum()
 }
