@@ -64,8 +64,10 @@ fn describe(earlier: &Propagated, later: &Propagated, key: TypedKey, is_new: boo
             Some(format!("{change} store {}", names.store(store)?))
         }
         TypedKey::Worker { worker, .. } => Some(format!("{change} Worker {worker}")),
-        TypedKey::Secret { store, secret } if later.secret(store, secret)?.is_some() => {
-            Some(format!("{change} secret {}", names.secret(store, secret)?))
+        TypedKey::Secret { store, secret } if let Some(record) = later.secret(store, secret)? => {
+            // Level 12 converts each secret's record, which changes nothing for its users.
+            let is_same = earlier.secret(store, secret)?.is_some_and(|old| old.is_same_in_any_form(&record));
+            if is_same { None } else { Some(format!("{change} secret {}", names.secret(store, secret)?)) }
         }
         _ => None,
     })

@@ -133,6 +133,17 @@ impl SecretRecord {
         self.extras.version_count.map_or(self.inline_versions.len(), |count| count as usize)
     }
 
+    /// Whether two records show the same secret, although only one of them may have separate versions.
+    pub fn is_same_in_any_form(&self, other: &Self) -> bool {
+        let separate = |record: &Self| {
+            let mut copy = record.clone();
+            copy.extras.version_count = Some(record.count_versions() as u32);
+            copy.inline_versions.retain(|entry| [Some(record.current), record.candidate].contains(&Some(entry.version)));
+            copy
+        };
+        self == other || (self.has_separate_versions() != other.has_separate_versions() && separate(self) == separate(other))
+    }
+
     /// Finds the current version or the candidate. Use [`Propagated::version`](crate::Propagated::version) for any
     /// other.
     pub fn inline_entry(&self, version: Version) -> Option<&VersionEntry> {

@@ -148,3 +148,14 @@ fn later_job_does_not_wait_for_the_conversion() {
     assert!(fixture.state.is_trimming(store("main")).unwrap());
     assert!(fixture.state.next_job() > conversion);
 }
+
+#[test]
+fn converted_secret_counts_as_unchanged_until_it_is_written() {
+    let (mut fixture, names) = upgrade_with_secrets(3, 10);
+    let before: Vec<_> = names.iter().map(|name| fixture.read_secret(name)).collect();
+    while fixture.convert_some() {}
+    assert_eq!([fixture.set("S1", 10), fixture.destroy("S2", 1)], ["ok"; 2]);
+
+    let is_same = names.iter().zip(&before).map(|(name, old)| old.is_same_in_any_form(&fixture.read_secret(name)));
+    assert_eq!(Vec::from_iter(is_same), [true, false, false]);
+}
