@@ -344,7 +344,7 @@ impl<R: Runtime> Voter<R> {
                 Some(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => {
                     LeaderResponse::NotLeader(self.leader_named_by(forward))
                 }
-                Some(Ok(Err(error))) => LeaderResponse::Unknown(format!("the leader changed: {error}")),
+                Some(Ok(Err(_))) => LeaderResponse::Unknown("the leader changed".to_owned()),
                 Some(Err(fatal)) => {
                     self.record_fatal(&fatal);
                     LeaderResponse::Unknown(format!("the voter stopped: {fatal}"))

@@ -138,10 +138,12 @@ impl SecretRecord {
         let separate = |record: &Self| {
             let mut copy = record.clone();
             copy.extras.version_count = Some(record.count_versions() as u32);
-            copy.inline_versions.retain(|entry| [Some(record.current), record.candidate].contains(&Some(entry.version)));
+            copy.inline_versions
+                .retain(|entry| [Some(record.current), record.candidate].contains(&Some(entry.version)));
             copy
         };
-        self == other || (self.has_separate_versions() != other.has_separate_versions() && separate(self) == separate(other))
+        self == other
+            || (self.has_separate_versions() != other.has_separate_versions() && separate(self) == separate(other))
     }
 
     /// Finds the current version or the candidate. Use [`Propagated::version`](crate::Propagated::version) for any

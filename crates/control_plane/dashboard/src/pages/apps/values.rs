@@ -26,6 +26,7 @@ struct Table<'a> {
     request: &'a PageRequest,
     plain: PlainValues,
     may_write: bool,
+    is_paged: bool,
 }
 
 pub(super) async fn render_card(
@@ -40,7 +41,7 @@ pub(super) async fn render_card(
         all.iter().filter(|variable| !is_cut || variable.name.to_ascii_uppercase().contains(&search)).collect();
     let shown: Vec<_> = found.iter().copied().skip(request.row_offset() as usize).take(ROWS as usize).collect();
 
-    let table = Table { request, plain: fetch_plain(request, &shown).await?, may_write };
+    let table = Table { request, plain: fetch_plain(request, &shown).await?, may_write, is_paged: is_cut };
     let store_url = |rest| request.account_url(&format!("/stores/{}{rest}", encode(&app.store_name)));
 
     Ok(html! {
@@ -114,6 +115,8 @@ impl Table<'_> {
             div data-empty hidden[!shown.is_empty()] {
                 @if shown.is_empty() && !self.request.query.has("search") {
                     (ui::empty("No variables", "A program that starts now gets none.", html! {}))
+                } @else if self.is_paged && !shown.is_empty() {
+                    (ui::empty("Nothing on this page matches", "Press Enter to search all variables.", html! {}))
                 } @else {
                     (ui::empty("Nothing matches", "Try a shorter part of a name.", html! {}))
                 }
