@@ -11,6 +11,7 @@ use crate::{
     callers::{Case, run_callers},
     cinnabar::Cinnabar,
     etcd::Etcd,
+    footprint::wait_until_idle,
     plan::{CONNECTIONS, OTHER_CINNABAR, OTHER_ETCD, Plan, key, pluralise},
     report::{RatioBasis, Row, Section},
 };
@@ -95,6 +96,7 @@ pub(crate) async fn measure(plan: &Plan, progress: &impl Fn(&str)) -> [Section; 
             let apps = Apps::create(&cinnabar.records, apps).await.expect("apps");
             let voters = cinnabar.voters().await;
 
+            wait_until_idle(plan.duration, &voters).await;
             for &load in &loads {
                 progress(load);
                 round.writes.push(measure_apps(plan, &cinnabar, system, &voters, load, &apps).await);
@@ -152,6 +154,7 @@ async fn measure_etcd(plan: &Plan, etcd: &Etcd, system: &str, promise: &str, app
     }
 
     let pids = etcd.pids();
+    wait_until_idle(plan.duration, &pids).await;
     let case = |load: Load| Case { case: load.name(), system, promise, pids: &pids };
     let mut rows = Vec::new();
     for &load in loads {
