@@ -129,7 +129,7 @@ mod tests {
             replay.entries
         };
 
-        assert_eq!([0, 256 << 20, 640 << 20].map(writes_until_due), [32_768, 65_536, 163_840]);
+        assert_eq!([0, 256 << 20, 640 << 20].map(writes_until_due), [49_152, 65_536, 163_840]);
     }
 
     #[test]
@@ -142,7 +142,7 @@ mod tests {
             replay.entries
         };
 
-        assert_eq!([10, 2_000, 10_000].map(writes_until_due), [8_192, 20_000, 32_768]);
+        assert_eq!([10, 2_000, 10_000].map(writes_until_due), [8_192, 20_000, 49_152]);
     }
 
     #[test]

@@ -126,6 +126,7 @@ async fn older_cluster_raises_itself_once_its_outdated_voter_is_removed() {
     assert_eq!(levels(&client).await.in_force, 4);
 
     client.cluster_remove(v1::ClusterRemoveRequest { node: "control-3".into(), force: false }).await.unwrap();
+    until("the raise", async || (levels(&client).await.in_force >= FEATURE_LEVEL_MIN.get()).then_some(())).await;
     client.create_account(create).await.unwrap();
     assert_eq!(
         levels(&client).await.in_force,
