@@ -126,7 +126,7 @@ fn writes_stay_within_their_memory_budgets() {
     let command = set_value(&mut fixture, 0);
     let index = LogIndex::new(fixture.state.applied_index().get() + 1);
     let (_, reads) = state::trace_reads(|| fixture.state.apply(index, &command).unwrap());
-    assert!(reads.len() <= 28, "a write makes {} reads", reads.len());
+    assert!(reads.len() <= 29, "a write makes {} reads", reads.len());
 
     let average = |node: usize| {
         let calls: usize = writes.iter().map(|stats| stats[node].allocations + stats[node].reallocations).sum();

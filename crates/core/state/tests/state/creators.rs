@@ -7,7 +7,7 @@ use state::{
 };
 use types::{ConsumerKind, ConsumerRef};
 
-use crate::fixture::{Fixture, account};
+use crate::fixture::{Fixture, account, hash, token};
 
 fn consumer(number: u32) -> ConsumerRef {
     ConsumerRef { account: account("acme"), kind: ConsumerKind::Worker, name: format!("app-{number}").parse().unwrap() }
@@ -26,17 +26,27 @@ fn index_follows_new_and_deleted_consumers_and_spares_other_people_their_reads()
     for numbers in [0..5, 5..50] {
         for number in numbers.clone() {
             fixture.root(CommandBody::CreateConsumer { consumer: consumer(number) }).result.unwrap();
+            let name = number.to_string();
+            let create = CommandBody::CreateConsumerToken {
+                consumer: consumer(number),
+                token: token(&name),
+                hash: hash(&name),
+                expires: None,
+            };
+            fixture.root(create).result.unwrap();
         }
         fixture.root(CommandBody::DeleteConsumer { consumer: consumer(numbers.start) }).result.unwrap();
 
-        let (state, now) = (&fixture.state, fixture.state.last_time());
+        let state = &fixture.state;
+        let now = state.last_time();
         let (root, found) = index.find_person(state, now, "root").unwrap();
         let list_related = |person: &Person, entries: Vec<state::review::AccessEntry>| -> Vec<AccessItem> {
             entries.into_iter().filter(|entry| person.relation_to(entry).is_some()).map(|entry| entry.item).collect()
         };
         let found = list_related(&root, found);
         let all = state.list_access(now).unwrap();
-        assert!(found.contains(&AccessItem::Consumer(consumer(numbers.end - 1))));
+        let last = numbers.end - 1;
+        assert!(found.contains(&AccessItem::ConsumerToken(consumer(last), token(&last.to_string()))));
         assert_eq!(found, list_related(&Person::find(state, &all, "root").unwrap(), all));
 
         counts.push(trace_reads(|| index.find_person(state, now, "ana").unwrap()).1.len());
