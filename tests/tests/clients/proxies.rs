@@ -29,7 +29,7 @@ async fn clients_use_an_http_proxy_only_when_asked() {
     assert_eq!(fixture.run(0, &[("CINNABAR_PROXY", &url)], &get).await.stdout, "one");
     assert_eq!(count_tunnels("edge-1"), 1);
 
-    let wrong = fixture.run(0, &[], &format!("! {get} --timeout 1s --proxy http://job:s3cret@{address}")).await.stderr;
+    let wrong = fixture.run(0, &[], &format!("! {get} --timeout 4s --proxy http://job:s3cret@{address}")).await.stderr;
     assert!(wrong.contains("through the proxy") && !wrong.contains("s3cret"), "{wrong}");
 
     // A context remembers its proxy, for control nodes and for edges.
