@@ -128,7 +128,8 @@ struct Registry(Arc<Serving>);
 
 impl Registered for Registry {
     fn is_registered(&self, certificate: &PeerCertificate) -> bool {
-        let record = certificate.identity.node().and_then(|node| self.0.newest_state()?.node(node).ok()?);
-        record.is_some_and(|record| record.may_connect() && certificate.continues(&record.public_key))
+        let Some(state) = self.0.newest_state() else { return false };
+        let record = certificate.identity.node().and_then(|node| state.node(node).ok()?);
+        record.is_some_and(|record| record.may_connect(certificate.continues(&record.public_key), state.generation()))
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use types::{ClusterId, FeatureLevel, NodeId, NodeName, UnixMillis};
+use types::{ClusterId, FeatureLevel, Generation, NodeId, NodeName, UnixMillis};
 
 use crate::{
     Feature,
@@ -103,9 +103,15 @@ impl NodeRecord {
         self.role == NodeRole::Control && self.revoked.is_none()
     }
 
-    /// Whether its key alone may complete a TLS handshake. A revoked edge or relay must, to receive the proof of that.
-    pub fn may_connect(&self) -> bool {
-        self.role != NodeRole::Control || self.revoked.is_none()
+    /// Whether a certificate that no trusted CA has signed may complete a TLS handshake as this node.
+    ///
+    /// A revoked edge or relay must connect, to receive the proof of its revocation. After a restore it may have another
+    /// key than this record, because two histories can have given one id to two nodes.
+    pub fn may_connect(&self, has_its_key: bool, generation: Generation) -> bool {
+        match self.revoked {
+            None => has_its_key,
+            Some(_) => self.role != NodeRole::Control && (has_its_key || generation.get() > 1),
+        }
     }
 }
 

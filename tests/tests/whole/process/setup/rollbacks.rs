@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use tests::process::until;
+
 use super::{Fixture, backups::assert_lists};
 
 /// Only the edge sees the revocation of the token `lost`, and only the control node that of `later`. Returns the id
@@ -107,6 +109,7 @@ async fn edges_on_two_histories_keep_the_withdrawals_of_both() {
         fixture.until_runs(4, &read_key(edge), "no binding").await;
     }
 
+    fixture.stop("late");
     fixture.restore_on_hold("~/common").await;
     fixture.start("long");
     fixture.until_runs(5, "cluster take-over --config ~/one/control.toml --dry-run", "--history").await;
@@ -115,5 +118,13 @@ async fn edges_on_two_histories_keep_the_withdrawals_of_both() {
     fixture.until_token_reads("short", "kept", Some("two")).await;
     fixture.until_token_reads("short", "first", None).await;
     fixture.until_runs(4, &read_key("long"), "no binding").await;
+
+    // The registry has the key of `early` for its id, and no longer trusts the CA of its certificate.
+    until("the former CA to be dropped", async || {
+        let bundle = fixture.read("one/control/identity/ca.pem");
+        if bundle.matches("BEGIN").count() == 1 { Ok(()) } else { Err(bundle) }
+    })
+    .await;
+    fixture.start("late");
     fixture.until_runs(6, &(read_key("late") + " --timeout 2s"), "revoked").await;
 }

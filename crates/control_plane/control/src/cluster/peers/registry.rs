@@ -170,7 +170,8 @@ impl Registered for Registry {
     fn is_registered(&self, certificate: &PeerCertificate) -> bool {
         let Some(node) = self.find_node_id(certificate) else { return false };
         let Some(consensus) = self.consensus() else { return false };
-        let record = consensus.local_state().node_even_former(node).ok().flatten();
-        record.is_some_and(|record| record.may_connect() && certificate.continues(&record.public_key))
+        let state = consensus.local_state();
+        let record = state.node_even_former(node).ok().flatten();
+        record.is_some_and(|record| record.may_connect(certificate.continues(&record.public_key), state.generation()))
     }
 }
