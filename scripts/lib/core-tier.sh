@@ -67,10 +67,11 @@ run_test_binary() {
     printf '%-6s %-32s %4s tests %4s s\n' "$result" "${1##*/}: ${file%-*}" "$(grep -acE '^test .* \.\.\. (ok|FAILED)' "$log")" $((SECONDS - start))
 }
 
-# Each test of a target `isolated` gets a process of its own.
+# Each test of a target `isolated` gets a process of its own. An unoptimised cluster takes a tenth of a core while it is idle, so more
+# threads would starve the clusters on two slow cores, and their leaders would keep changing.
 run_tests_in() {
-    local name names code=0 threads=4
-    [[ ${1##*/} != whole-* ]] || threads=6
+    local name names code=0 threads=3
+    [[ ${1##*/} != whole-* ]] || threads=4
     local run=(timeout --foreground --verbose "$binary_timeout" "$1" --color never --skip heavy_ --test-threads "${RUST_TEST_THREADS:-$threads}")
     [[ ${1##*/} == isolated-* ]] || exec "${run[@]}"
 
