@@ -162,8 +162,11 @@ impl History {
             wgl::check(&calls)
                 .map_err(|stuck| Violation(format!("key {key} is not linearizable: nothing explains {stuck:?}")))?;
         }
-        store::check(&self.store_calls)
-            .map_err(|stuck| Violation(format!("the store is not linearizable: nothing explains {stuck:?}")))
+        store::check(&self.store_calls).map_err(|stuck| {
+            let earlier = self.store_calls.iter().filter(|call| call.began <= stuck.ended);
+            let earlier = Vec::from_iter(earlier.map(|call| format!("{call:?}"))).join("\n");
+            Violation(format!("the store is not linearizable: nothing explains {stuck:?} after\n{earlier}"))
+        })
     }
 
     /// Checks that positions, versions, real time and the responses of edges agree. The error names operations that

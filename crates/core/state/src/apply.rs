@@ -620,6 +620,7 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
         CommandBody::MoveStore { account, store, domain } => {
             domain_commands::move_store(view, *account, *store, domain)
         }
+        CommandBody::AbandonRequest => reject(Reason::RequestAbandoned),
         CommandBody::ResumeAccess => Ok(access::suspension::resume(view)),
         CommandBody::ReplaceRecoveryKey(new) => recovery_key::replace(view, identity, new),
         CommandBody::StepRecoveryKey(envelopes) => recovery_key::step(view, envelopes),

@@ -15,10 +15,12 @@
 //! 5. A stale local state never causes a `NotFound` error. If `apply` does not find the target, its name is resolved
 //!    once more in the newest state, where it may refer to something else.
 //! 6. A name that matches nothing may be a pasted secret, so it reaches neither the Raft log nor the audit log.
+//! 7. Once a request with an id is rejected, no attempt of it that is still under way is applied ([`abandon`]).
 
+use consensus::ProposeError;
 use futures::future::BoxFuture;
 use state::{
-    Command, CommandBody, Modifier, Principal, Reply, ReplyBody, RequestKey, State,
+    Command, CommandBody, Modifier, Principal, Reason, Reply, ReplyBody, RequestKey, State,
     record::RequestRecord,
     target::{StoreEffect, Target},
 };
@@ -84,13 +86,71 @@ pub(crate) async fn commit_confirmed<T: Send, P: Into<PlannedCommand>>(
     needs_newest: fn(&T) -> bool,
     plan: impl Fn(&State, Principal, &T) -> Result<P, ApiError> + Send + Sync,
 ) -> Result<Written<T>, ApiError> {
+    match plan_and_propose(core, call, &find, needs_newest, plan).await {
+        // Another attempt may meet a state in which it is valid.
+        Err(error)
+            if matches!(error.kind, ErrorKind::NotFound | ErrorKind::AlreadyExists | ErrorKind::Precondition) =>
+        {
+            if abandon(core, call).await? {
+                return Err(error);
+            }
+            Box::pin(replay_if_retried(core, call, &find)).await?.ok_or_else(too_far_behind)
+        }
+        result => result,
+    }
+}
+
+/// Makes a rejection final, unless `apply` has stored it. Returns false if another attempt has been decided meanwhile.
+fn abandon<'a>(core: &'a Core, call: &'a Call) -> BoxFuture<'a, Result<bool, ApiError>> {
+    Box::pin(async move {
+        let Some(sent) = call.sent.as_ref().filter(|_| !call.first_try) else { return Ok(true) };
+        let body = CommandBody::AbandonRequest;
+        let state = core.consensus.local_state();
+        let level = state.feature_level()?;
+        let Ok(caller) = Caller::identify(&state, call, core.now()) else { return Ok(true) };
+        if level < body.level() || crate::cluster::hold::check_write(core, body.kind()).is_err() {
+            return Ok(true);
+        }
+
+        let key = core.make_request_key(&state, sent)?;
+        if let Some(recorded) = state.request(caller.owner(), sent.id)?
+            && (recorded.fingerprint == key.fingerprint || !recorded.is_abandoned())
+        {
+            return Ok(recorded.result.is_err());
+        }
+
+        let command = Command {
+            level,
+            principal: caller.principal(),
+            stamp: core.clock.wall(),
+            request: Some(key),
+            origin: call.origin.clone(),
+            modifiers: Vec::new(),
+            body,
+        };
+        drop(state);
+        match core.consensus.propose_within(command, call.time_left(core)).await {
+            Ok(_) => Ok(false),
+            Err(ProposeError::Rejected(rejection)) => Ok(rejection == Reason::RequestAbandoned.into()),
+            Err(error) => Err(error::not_proposed(error)),
+        }
+    })
+}
+
+async fn plan_and_propose<T: Send, P: Into<PlannedCommand>>(
+    core: &Core,
+    call: &Call,
+    find: &(impl Fn(&State, &Caller) -> Result<T, ApiError> + Send + Sync),
+    needs_newest: fn(&T) -> bool,
+    plan: impl Fn(&State, Principal, &T) -> Result<P, ApiError> + Send + Sync,
+) -> Result<Written<T>, ApiError> {
     let mut freshness = Freshness::LocalFirst;
     let retry_of = call.retried_request_id();
     for _ in 0..PLANS_MAX {
         // Steps 1 and 2: replay the first response, or find the target.
-        let found = find_target(core, call, retry_of, freshness, &find, needs_newest).await?;
+        let found = find_target(core, call, retry_of, freshness, find, needs_newest).await?;
         let Some(FoundTarget { target, principal, state }) = found else {
-            match Box::pin(replay_if_retried(core, call, &find)).await? {
+            match Box::pin(replay_if_retried(core, call, find)).await? {
                 Some(written) => return Ok(written),
                 // The recorded response has just expired, so handle the request as a new one.
                 None => continue,
@@ -140,8 +200,9 @@ async fn find_target<T: Send>(
     needs_newest: fn(&T) -> bool,
 ) -> Result<Option<FoundTarget<T>>, ApiError> {
     let find_unless_recorded = |state: &State, caller: &Caller| {
+        // An abandoned request is resolved again, which usually repeats its error.
         if let Some(id) = retry_of
-            && state.request(caller.owner(), id)?.is_some()
+            && state.request(caller.owner(), id)?.is_some_and(|recorded| !recorded.is_abandoned())
         {
             return Ok(None);
         }
@@ -347,9 +408,7 @@ impl Core {
 
             // The reply may be that of an earlier attempt, which had another target. Only the state says which.
             if call.retried_request_id().is_some() && self.consensus.local_state().position() < reply.position {
-                let message = "the change was applied, but this node is too far behind to describe it: repeat the \
-                               request with the same id";
-                return Err(ApiError::new(ErrorKind::DeadlineExceeded, message));
+                return Err(too_far_behind());
             }
 
             // If a first attempt gets back a different store or secret id than it generated, `apply` has replayed the
@@ -431,7 +490,7 @@ impl Core {
             let Some(sent) = &call.sent else { return Ok(None) };
             let Some(id) = call.retried_request_id() else { return Ok(None) };
             let recorded = self.find(call, |state, caller| state.request(caller.owner(), id).into_api()).await?;
-            let Some(recorded) = recorded else { return Ok(None) };
+            let Some(recorded) = recorded.filter(|recorded| !recorded.is_abandoned()) else { return Ok(None) };
 
             // A replay bypasses `apply`, so authenticate the caller against the newest state here.
             self.identify_on_newest(call).await?;
@@ -476,6 +535,12 @@ impl Core {
             (true, true) | (false, false) => Ok(None),
         }
     }
+}
+
+fn too_far_behind() -> ApiError {
+    let message = "the request was decided, but this node is too far behind to describe the result: repeat the request \
+                   with the same id";
+    ApiError::new(ErrorKind::DeadlineExceeded, message)
 }
 
 fn repeat_warnings(call: &Call, recorded: &RequestRecord) {

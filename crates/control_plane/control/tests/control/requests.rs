@@ -113,12 +113,11 @@ async fn retried_metadata_write_gets_the_original_response() {
     let limited = client.set_quota(quota.clone()).await.unwrap();
     assert_eq!(client.set_quota(quota).await.unwrap(), limited);
 
-    // A retry replays a rejection too, even if the request would succeed by now. The exception is "not found", which is
-    // not stored because it may come from a stale node.
+    // A retry replays a rejection too, even if the request would succeed by now.
     let early = v1::BindRequest { request_id: id(7), ..bind("later", "DB", "A") };
     rejected(client.bind(early.clone()).await, ErrorKind::NotFound);
     create_consumer(&client, "later").await;
-    client.bind(early).await.unwrap();
+    rejected(client.bind(early).await, ErrorKind::Precondition);
     let taken = v1::CreateConsumerRequest { consumer: worker("web"), request_id: id(9) };
     rejected(client.create_consumer(taken.clone()).await, ErrorKind::AlreadyExists);
 

@@ -67,6 +67,27 @@ async fn write_creates_updates_and_deletes_at_one_position() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delayed_attempt_of_a_rejected_write_is_not_applied() {
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    let client = node.operator();
+    with_store(&client).await;
+
+    let request_id = "a".repeat(32);
+    let request = v1::WriteSecretsRequest { request_id: request_id.clone(), ..write(&[("USER", "a")], &["OLD"]) };
+    let first = rejected(client.write_secrets(request.clone()).await, ErrorKind::NotFound);
+    assert_eq!(rejected(client.write_secrets(request.clone()).await, ErrorKind::NotFound), first);
+
+    client.write_secrets(write(&[("OLD", "o")], &[])).await.unwrap();
+    assert_eq!(client.write_secrets(request).await.unwrap_err().error.reason, "request_abandoned");
+    rejected(show(&client, "USER").await, ErrorKind::NotFound);
+
+    let corrected = v1::WriteSecretsRequest { request_id, ..write(&[("USER", "a")], &[]) };
+    assert_eq!(list_versions(&client.write_secrets(corrected).await.unwrap()), [("USER", 1, true)]);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wait_that_a_shutdown_cuts_short_can_be_retried() {
     let fixture = Fixture::new();
     let node = fixture.start().await;

@@ -32,7 +32,9 @@ pub(crate) fn append_audit_entry(
 ) -> Result<Option<(AuditEntry, EncodedAuditEntry)>, Halt> {
     // A rotator's survey is routine, unless it requests a repair.
     let requests_repair = command.body.kind() == CommandKind::StepRotator && !changes.is_empty();
-    if result.is_ok() && is_housekeeping(&command.body) && !requests_repair {
+    // The proposer of `AbandonRequest` notes the rejection of the request itself.
+    let is_expected = result.is_ok() || command.body.kind() == CommandKind::AbandonRequest;
+    if is_expected && is_housekeeping(&command.body) && !requests_repair {
         return Ok(None);
     }
 

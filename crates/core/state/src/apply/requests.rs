@@ -6,7 +6,7 @@
 //!
 //! Authentication and permission failures are not stored, because the same request may succeed later. `Reseal` and
 //! `NotFound` rejections are not stored either, because the proposer seals the value or resolves the name again, and
-//! retries with the same id.
+//! retries with the same id. When the proposer gives up, it stores a rejection with `AbandonRequest`.
 
 use types::{mutation, mutation::Mutation};
 
@@ -36,6 +36,8 @@ pub(crate) fn recall_response(
     match first.filter(|first| view.time < first.expires) {
         None => Ok(None),
         Some(first) if first.fingerprint == request.fingerprint => Ok(Some(first.result)),
+        // A corrected request may keep its id.
+        Some(first) if first.is_abandoned() => Ok(None),
         Some(_) => reject(Reason::RequestIdReused),
     }
 }

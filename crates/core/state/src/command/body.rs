@@ -472,6 +472,8 @@ pub enum CommandBody {
     ReplaceRecoveryKey(Box<NewRecoveryKey>),
     /// Begins the next stage of the rotations that follow.
     StepRecoveryKey(RecoveryEnvelopes),
+    /// Always rejected. Its stored response keeps any attempt of the request that is still under way from being applied.
+    AbandonRequest,
 }
 
 impl CommandBody {

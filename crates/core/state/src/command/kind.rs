@@ -374,6 +374,8 @@ kinds! {
         audit Update [], retry Reply, issues Nothing, backup Outdated;
     StepRecoveryKey = 171, "step-recovery-key", level 12, needs Housekeep on Cluster,
         audit Update [], retry Reply, issues Nothing, backup Valid;
+    AbandonRequest = 172, "abandon-request", level 12, needs ReadMetadata on Nothing,
+        audit Routine [], retry Reply, issues Nothing, backup Valid;
 }
 
 impl CommandKind {

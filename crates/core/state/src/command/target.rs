@@ -384,6 +384,7 @@ impl CommandBody {
             | Self::ContinueTimeReset
             | Self::PurgeCandidates
             | Self::ResumeAccess
+            | Self::AbandonRequest
             | Self::ReplaceRecoveryKey(_)
             | Self::StepRecoveryKey(_)
             | Self::RotateRoot

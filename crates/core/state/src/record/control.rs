@@ -73,6 +73,13 @@ pub struct RequestRecord {
 }
 stored!(RequestRecord, "a request record", optional extras);
 
+impl RequestRecord {
+    /// Whether the request was rejected without a stored reason.
+    pub fn is_abandoned(&self) -> bool {
+        self.result.as_ref().is_err_and(|rejection| *rejection == crate::Reason::RequestAbandoned.into())
+    }
+}
+
 optional_fields! {
     RequestExtras {
         /// See [`Modifier::KeepWarnings`](crate::Modifier::KeepWarnings).

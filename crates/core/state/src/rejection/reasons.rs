@@ -93,6 +93,8 @@ reasons! {
     18 CallNotesTooLarge: InvalidArgument, "an audit note has too many calls, or a field that is too long";
     19 TooManyReads { count: usize, max: usize }: InvalidArgument,
         "{count} reads in one command; at most {max} are allowed";
+    20 RequestAbandoned: Precondition,
+        "another attempt of this request was rejected, so nothing was changed; to try again, use a new request id";
 
     // Accounts, stores and quotas.
     100 NoAccount { account: AccountId }: NotFound, "no account {account}";

@@ -108,7 +108,12 @@ impl StoreWriter {
                 Outcome::Applied { created }
             }
             Err(error) if super::outcome_of_error(&error) == linear::Outcome::Unknown => Outcome::Unknown,
-            Err(_) => Outcome::Rejected,
+            Err(error) => {
+                if error.attempts > 1 {
+                    println!("write {number} was rejected after {} attempts: {}", error.attempts, error.error);
+                }
+                Outcome::Rejected
+            }
         };
         self.recorder.record_store_call(began, Op::Write { number, items, outcome });
     }
