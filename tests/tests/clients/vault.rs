@@ -107,6 +107,23 @@ impl Fixture {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn vault_clients_read_an_app_as_one_secret() {
+    let fixture = Fixture::start().await;
+    fixture.run_cli("environment set prod --add-edge edge-1").await;
+    fixture.expect(0, b"DB_URL=pg://db", "app create store-prod --project store --environment prod --from -").await;
+    fixture.expect(0, b"\xff", "secret create store-prod/BINARY").await;
+    fixture.run_cli("secret create default/KEY").await;
+    fixture.run_cli("consumer bind store-prod SHARED=default/KEY").await;
+    fixture.write("app-token", &text(&fixture.run_cli("consumer token create store-prod --wait").await, "token"));
+    fixture.run_hvac("check_app()").await;
+
+    fixture.run_cli("store create secret--store --environment prod").await;
+    fixture.run_cli("secret create secret--store/prod").await;
+    fixture.run_cli("consumer bind store-prod --store secret--store --wait").await;
+    fixture.run_hvac("check_imported_secret_comes_first()").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn vault_client_reads_during_control_plane_outage() {
     let mut fixture = Fixture::start().await;
     fixture.run_cli("key domain create eu").await;

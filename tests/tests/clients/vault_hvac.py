@@ -1,5 +1,6 @@
 """The steps of vault.rs that use hvac."""
 
+import json
 import os
 import time
 from collections.abc import Iterator
@@ -198,3 +199,30 @@ def compare_with_vault(url: str) -> None:
     expect(404, "GET secret/data/shop/deleted")
     assert read(vault, "top", 2) == read(edge, "top", 2)
     expect(404, "GET secret/data/top?version=1")
+
+
+def check_app() -> None:
+    token = Path("app-token").read_text()
+    client = connect(token=token)
+    variables = {"DB_URL": "pg://db", "SHARED": "text"}
+    assert read(client, "store-prod") == read(client, "store/prod") == variables
+    assert client.sys.get_capabilities(["secret/data/store/prod"])["capabilities"] == ["read"]
+
+    # Spring Cloud Vault with the profiles prod and eu.
+    assert json.loads(expect(200, "GET sys/internal/ui/mounts/secret/store/prod", token))["data"]["options"]["version"] == "2"
+    for path in ["store", "store/eu", "store-prod/prod", "application", "application/prod"]:
+        assert expect(404, f"GET secret/data/{path}", token) == '{"errors":[]}'
+
+    # External Secrets validates its token, and reads the metadata too.
+    expect(200, "GET auth/token/lookup-self", token)
+    version = client.secrets.kv.read_secret_metadata("store/prod")["data"]["current_version"]
+    assert read(client, "store/prod", version) == variables
+    expect(404, f"GET secret/data/store/prod?version={version + 1}", token)
+
+    expect(403, "GET secret/data/other", token)
+    expect(403, "GET secret/data/store/prod")
+
+
+def check_imported_secret_comes_first() -> None:
+    client = connect(token=Path("app-token").read_text())
+    assert read(client, "store/prod") == {"value": "text"} and "DB_URL" in read(client, "store-prod")

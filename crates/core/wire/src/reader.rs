@@ -19,7 +19,7 @@ pub enum ReaderKind {
     /// `cinnabar exec --on-change restart`. When this client exits, all of its child processes exit too.
     Supervisor,
     Render,
-    /// A client that reads the value for each request, and reports the results of rollout candidates.
+    /// A client that uses the values itself, so that they end with its process, and reports on rollout candidates.
     Requests,
 }
 

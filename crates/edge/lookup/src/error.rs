@@ -131,6 +131,11 @@ pub enum LookupError {
          secret by name, or bind individual secrets instead of whole stores"
     )]
     TooManyNames { consumer: ConsumerRef, max: usize },
+    #[error("the values of {consumer} have more than {max_mib} MiB together: request each secret by name")]
+    VariablesTooLarge { consumer: ConsumerRef, max_mib: usize },
+    /// Without its store, an app would get only shared values.
+    #[error("the store of the app {consumer} was deleted: restore it with `cinnabar store undelete`")]
+    OwnStoreDeleted { consumer: ConsumerRef },
     /// This node has no state yet.
     #[error("this node has not finished its initial sync: retry shortly")]
     NotSynced,
@@ -229,7 +234,10 @@ impl LookupError {
             }
             Self::PeerAmbiguous { .. } | Self::BadFrame { .. } | Self::Invalid(_) => ErrorKind::InvalidArgument,
             Self::Revoked { .. } | Self::Expired { .. } | Self::NoConsumer { .. } => ErrorKind::Revoked,
-            Self::NotBound { .. } | Self::NotPassed { .. } | Self::PathNotBound { .. } => ErrorKind::NotBound,
+            Self::NotBound { .. }
+            | Self::NotPassed { .. }
+            | Self::PathNotBound { .. }
+            | Self::OwnStoreDeleted { .. } => ErrorKind::NotBound,
             Self::ScopeNotAllowed { .. } => ErrorKind::ScopeNotAllowed,
             Self::Deleted { .. } | Self::NoSuchSecret { .. } | Self::NoSuchVersion { .. } | Self::NoSuchPath => {
                 ErrorKind::Absent
@@ -240,7 +248,7 @@ impl LookupError {
             Self::UnknownSigningKey { is_callers: false } => ErrorKind::Unavailable,
             Self::NoCandidateServed | Self::PositionLost { .. } => ErrorKind::Precondition,
             Self::TooStale { .. } => ErrorKind::TooStale,
-            Self::TooManyNames { .. } => ErrorKind::TooLarge,
+            Self::TooManyNames { .. } | Self::VariablesTooLarge { .. } => ErrorKind::TooLarge,
             Self::KeyMissing { .. }
             | Self::Unreadable
             | Self::WatchStalled

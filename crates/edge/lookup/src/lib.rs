@@ -66,9 +66,9 @@ pub use prepare::Query;
 pub use prepared::RawTarget;
 pub use rollout_health::{CandidateResult, RolloutReports};
 pub use serving::Serving;
-pub use tree::{History, Tree};
+pub use tree::{APP_MOUNT, AppSecret, History, Tree};
 pub use watch::Watch;
-pub use watch_all::{ResumeToken, WatchAll};
+pub use watch_all::{ResumeToken, VariableWatch, Variables, VariablesHead, VariablesTag, VariablesUse, WatchAll};
 pub use wire::parse::{ConsumerTarget, FreshnessTarget, LookupTarget, VersionChoice};
 
 #[cfg(test)]

@@ -112,6 +112,7 @@ impl Lookup {
             tags,
             values,
             is_partial: report.partial,
+            only_adds: false,
             is_following: report.following,
             problem: if report.restart_blocked { v1::ReaderProblem::RestartBlocked } else { report.problem() },
             variables_left_out: report.variables_left_out,

@@ -198,10 +198,15 @@ impl Lookup {
         Ok(Authorized { prepared, position: view.position(), age, sampled_at })
     }
 
-    /// Authorizes a value for a watch on all names. It bypasses the cache of lookups, where it would only displace the
+    /// Authorizes one of all the values of a consumer. It bypasses the cache of lookups, where it would only displace the
     /// values that are read often.
-    pub(crate) fn authorize_watched(&self, view: &View, query: &Query<'_>) -> Result<Authorized, LookupError> {
-        let prepared = Arc::new(prepare(&self.serving, view, query, Delivery::Watched)?);
+    pub(crate) fn authorize_uncached(
+        &self,
+        view: &View,
+        query: &Query<'_>,
+        delivery: Delivery,
+    ) -> Result<Authorized, LookupError> {
+        let prepared = Arc::new(prepare(&self.serving, view, query, delivery)?);
         Ok(Authorized { prepared, position: view.position(), age: self.serving.age(), sampled_at: None })
     }
 

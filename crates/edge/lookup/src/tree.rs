@@ -2,13 +2,15 @@
 //! the store `secret--shop` has the path `secret/shop/prod/db` ([`vault_path`]).
 //!
 //! **Invariants**
-//! 1. All paths outside the caller's bindings get the same denial, whether they exist or not.
+//! 1. All paths outside the caller's bindings get the same denial, whether they exist or not. The few paths of an
+//!    app's variables are the exception ([`app`]).
 //! 2. A path selects one binding: the one to that very secret, or else the deepest bound store. There is no fallback to
 //!    another store.
 //! 3. The ordinary lookup decides the read, in the same state in which the binding was selected.
 //! 4. A secret that exists in an unbound store, or lacks the caller's scope, is reported as denied. If it were reported
 //!    as absent, a client would start without the secret, or delete its own copy.
 
+mod app;
 mod branches;
 
 use std::{
@@ -22,6 +24,7 @@ use types::{
     vault_path::{self, KvVersion, strip_directory},
 };
 
+pub use self::app::{APP_MOUNT, AppSecret};
 pub(crate) use self::branches::BranchCache;
 use self::branches::{Branch, Branches};
 use crate::{

@@ -11,6 +11,7 @@
 
 mod names;
 mod resume;
+mod variables;
 
 use std::{
     sync::{Arc, Weak},
@@ -23,7 +24,11 @@ use types::{ConsumerRef, Position, Version, to_millis};
 use wire::{ReaderKind, v1};
 
 use self::names::{Affected, Entry, Name, NameSet, Readable};
-pub use self::resume::ResumeToken;
+pub(crate) use self::variables::VariableSet;
+pub use self::{
+    resume::ResumeToken,
+    variables::{VariableWatch, Variables, VariablesHead, VariablesTag, VariablesUse},
+};
 use crate::{
     Age, Authorized, Caller, FreshnessTarget, Lookup, LookupError, Query,
     disk_reads::{read_blocking, read_cached},
@@ -59,11 +64,13 @@ enum Effort {
     Disk,
 }
 
-enum Step {
-    Idle,
+enum Step<T> {
     Needs(Effort),
-    Part(v1::WatchAllReply),
+    Done(T),
 }
+
+/// A step of a watch has no part if it is idle.
+type PartStep = Step<Option<v1::WatchAllReply>>;
 
 impl WatchAll {
     /// `consumer` is the caller's. With `resume`, `freshness` must demand at least the token's position.
@@ -101,10 +108,11 @@ impl WatchAll {
         loop {
             // Mark the position as seen first, so that the wait below notices a state published during the step.
             self.positions.borrow_and_update();
-            effort = match self.run_step(effort).await? {
-                Step::Part(part) => return Ok(part),
+            let session = self.session.clone();
+            effort = match run_step(&self.lookup, effort, move |lookup| session.lock().step(lookup, effort)).await? {
+                Step::Done(Some(part)) => return Ok(part),
                 Step::Needs(more) => more,
-                Step::Idle => {
+                Step::Done(None) => {
                     let clock = self.lookup.serving().clock();
                     let idle = self.session.lock().part_due_at.saturating_sub(clock.monotonic());
                     seams::timeout(&**clock, idle, self.positions.changed()).await;
@@ -113,27 +121,49 @@ impl WatchAll {
             };
         }
     }
+}
 
-    async fn run_step(&self, effort: Effort) -> Result<Step, LookupError> {
-        let session = self.session.clone();
-        let step = move |lookup: &Lookup| {
-            let step = || session.lock().step(lookup, effort);
-            match effort {
-                Effort::Disk => read_blocking(step),
-                _ => read_cached(step).unwrap_or(Ok(Step::Needs(Effort::Disk))),
-            }
-        };
-        match effort {
-            Effort::Inline => step(&self.lookup),
-            // A scan has no timeout: on a busy edge, its reader would only come back and queue the same work again.
-            Effort::Scan => self.lookup.scans.run(&self.lookup, 1, step).await?,
-            Effort::Disk => {
-                let reading = self.lookup.disk_reads.run(&self.lookup, 1, step);
-                let finished = seams::timeout(&**self.lookup.serving().clock(), DISK_TIMEOUT, reading).await;
-                finished.ok_or(LookupError::WatchStalled)??
-            }
+async fn run_step<T: Send + 'static>(
+    lookup: &Arc<Lookup>,
+    effort: Effort,
+    step: impl FnOnce(&Lookup) -> Result<Step<T>, LookupError> + Send + 'static,
+) -> Result<Step<T>, LookupError> {
+    let step = move |lookup: &Lookup| match effort {
+        Effort::Disk => read_blocking(|| step(lookup)),
+        _ => read_cached(|| step(lookup)).unwrap_or(Ok(Step::Needs(Effort::Disk))),
+    };
+    match effort {
+        Effort::Inline => step(lookup),
+        // A scan has no timeout: on a busy edge, its reader would only come back and queue the same work again.
+        Effort::Scan => lookup.scans.run(lookup, 1, step).await?,
+        Effort::Disk => {
+            let reading = lookup.disk_reads.run(lookup, 1, step);
+            let finished = seams::timeout(&**lookup.serving().clock(), DISK_TIMEOUT, reading).await;
+            finished.ok_or(LookupError::WatchStalled)??
         }
     }
+}
+
+/// Checks that this node may serve, and that the caller still is `consumer`.
+fn check_caller(
+    lookup: &Lookup,
+    view: &View,
+    caller: &Caller,
+    freshness: FreshnessTarget,
+    consumer: &ConsumerRef,
+) -> Result<Age, LookupError> {
+    let serving = lookup.serving();
+    if serving.is_revoked() {
+        return Err(LookupError::NodeRevoked);
+    }
+    if serving.only_relays {
+        return Err(LookupError::OnlyRelay);
+    }
+    if identify_caller(serving, view, caller, freshness)? != *consumer {
+        let what = "this credential now belongs to another consumer".to_owned();
+        return Err(LookupError::Revoked { what, position: view.position() });
+    }
+    check_freshness(serving, view, freshness)
 }
 
 struct Session {
@@ -156,11 +186,11 @@ struct Unfinished {
 
 impl Session {
     /// It ends at the first read that fails, and can then be repeated.
-    fn step(&mut self, lookup: &Lookup, effort: Effort) -> Result<Step, LookupError> {
+    fn step(&mut self, lookup: &Lookup, effort: Effort) -> Result<PartStep, LookupError> {
         let serving = lookup.serving();
         let now = serving.clock().monotonic();
         let view = serving.view().clone().ok_or(LookupError::NotSynced)?;
-        let age = self.check_caller(lookup, &view)?;
+        let age = check_caller(lookup, &view, &self.caller, self.freshness, &self.names.consumer)?;
 
         // Finish an update in its own state, or steady writes could keep a slow reader from ever completing one.
         if let Some(Unfinished { view: old, age, began }) = &self.unfinished
@@ -185,29 +215,14 @@ impl Session {
             self.resume = None;
         }
         if self.names.unsent.is_empty() && now < self.part_due_at {
-            return Ok(Step::Idle);
+            return Ok(Step::Done(None));
         }
 
         let step = self.send_part(lookup, &view, age.millis(), effort)?;
-        if matches!(&step, Step::Part(part) if !part.complete) {
+        if matches!(&step, Step::Done(Some(part)) if !part.complete) {
             self.unfinished = Some(Unfinished { view: serving.journal.pin(&view, now), age, began: now });
         }
         Ok(step)
-    }
-
-    fn check_caller(&self, lookup: &Lookup, view: &View) -> Result<Age, LookupError> {
-        let serving = lookup.serving();
-        if serving.is_revoked() {
-            return Err(LookupError::NodeRevoked);
-        }
-        if serving.only_relays {
-            return Err(LookupError::OnlyRelay);
-        }
-        if identify_caller(serving, view, &self.caller, self.freshness)? != self.names.consumer {
-            let what = "this credential now belongs to another consumer".to_owned();
-            return Err(LookupError::Revoked { what, position: view.position() });
-        }
-        check_freshness(serving, view, self.freshness)
     }
 
     /// Leaves out what a resuming reader already has, and records it as a holder on this edge too.
@@ -239,7 +254,7 @@ impl Session {
         view: &View,
         age_ms: Option<u64>,
         effort: Effort,
-    ) -> Result<Step, LookupError> {
+    ) -> Result<PartStep, LookupError> {
         if effort == Effort::Inline && self.names.unsent.len() > INLINE_NAMES_MAX {
             return Ok(Step::Needs(Effort::Scan));
         }
@@ -258,7 +273,7 @@ impl Session {
             self.unfinished = None;
             self.part_due_at = lookup.serving().clock().monotonic() + IDLE_INTERVAL;
         }
-        Ok(Step::Part(part))
+        Ok(Step::Done(Some(part)))
     }
 
     fn read_unsent(&self, lookup: &Lookup, view: &View) -> Result<v1::WatchAllReply, LookupError> {
@@ -270,7 +285,7 @@ impl Session {
             match self.names.entries.get(name) {
                 Some(Entry { wanted, outcome: Ok(readable), .. }) => {
                     let query = Query { caller: &self.caller, wanted, freshness: FreshnessTarget::default() };
-                    let authorized = lookup.authorize_watched(view, &query)?;
+                    let authorized = lookup.authorize_uncached(view, &query, Delivery::Watched)?;
                     bytes += authorized.value_bytes();
                     values.push((authorized, name, readable));
                 }

@@ -34,5 +34,5 @@ pub use bind::{Configured, ListenAddresses, Listeners, VaultAddress};
 pub use health::HealthService;
 pub use offer::{LookupLimits, LookupServices};
 pub use rules::Rules;
-pub use service::{Credential, build_error_response, vault};
+pub use service::{Credential, build_error_response, encode_error, vault};
 pub use turn_away::{turn_away, turn_away_waiting};

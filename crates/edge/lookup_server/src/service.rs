@@ -1,5 +1,5 @@
 //! Serves lookups over gRPC: `Get`, `GetMany`, `List`, the watches and the pipelined `Stream`. Submodules add the
-//! framed protocol (`frames.rs`) and plain HTTP (`http.rs`, `plain_get.rs`).
+//! framed protocol (`frames.rs`) and plain HTTP (`http.rs`, `plain_get.rs`, `variables.rs`).
 //!
 //! The server that mounts [`Service`] puts a [`ProvenPeer`](lookup::ProvenPeer) into the extensions of each request.
 //! The other part of a credential is the `authorization` metadata.
@@ -24,6 +24,7 @@ mod pipeline;
 mod plain_get;
 #[cfg(test)]
 mod tests;
+mod variables;
 pub mod vault;
 mod wait;
 mod watch_all;
@@ -42,7 +43,7 @@ use lookup::{Authenticator, BoundName, Caller, Listing, Lookup, LookupError, Ope
 use runtime::listen::WaitPermit;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
-use types::{BindingName, ConsumerRef, NodeName, Version};
+use types::{BindingName, ConsumerRef, NodeName, Position, UnixMillis, Version};
 use wire::{
     ErrorKind,
     parse::{ConsumerTarget, FieldError, FreshnessTarget, GetManyTarget, GetTarget, LookupTarget},
@@ -55,7 +56,10 @@ use self::{
     permits::{Permit, PermitOwner, Permits},
     pipeline::{Pipeline, StreamLookups},
 };
-pub use self::{credential::Credential, http::build_error_response};
+pub use self::{
+    credential::Credential,
+    http::{build_error_response, encode_error},
+};
 pub(crate) use self::{
     frames::FrameLimits,
     plain_get::{GET, HEADERS_MAX, PlainGet, PlainResponder},
@@ -186,6 +190,13 @@ impl Service {
             Some(wanted) => Err(LookupError::PositionLost { wanted }),
             None => Ok(()),
         }
+    }
+
+    /// Whether this node will never be at a position that a reader has seen. A checkpoint from after the call `began`
+    /// covers whatever the reader has seen of this history.
+    fn is_unreachable(&self, position: Position, began: UnixMillis) -> bool {
+        let serving = self.lookup.serving();
+        serving.is_lost(position) || serving.position() < Some(position) && serving.checkpoint_time() > Some(began)
     }
 
     /// Counts a call that waits against its connection, and a rejection as a denial.

@@ -7,8 +7,8 @@
 //! | a unit, a pod or rendered files | uncertain | the instance reads another version, or the version is destroyed |
 //! | an exited process, or a remote address | uncertain | the version is destroyed |
 //!
-//! Exited processes are merged into one holder per credential. A gateway or Worker is removed from the list when it
-//! exits. A supervisor reports its own exit.
+//! Exited processes are merged into one holder per credential. A gateway, a Worker or a program with a client
+//! library is removed from the list when it exits. A supervisor reports its own exit.
 
 use std::{
     cell::RefCell,
@@ -61,10 +61,25 @@ pub(crate) struct UseReport {
     pub(crate) values: Vec<(SecretId, Holding)>,
 
     pub(crate) is_partial: bool,
+    /// The values were only delivered, so what is known about those that the client already has still holds.
+    pub(crate) only_adds: bool,
     pub(crate) is_following: bool,
     pub(crate) problem: ReaderProblem,
     pub(crate) variables_left_out: Option<u32>,
     pub(crate) program: u64,
+}
+
+impl UseReport {
+    /// Adds the values of a later report that `only_adds`, and keeps what this one says about the others.
+    pub(super) fn add_delivery(&mut self, later: Self) {
+        self.problem = later.problem;
+        for (secret, holding) in later.values {
+            self.tags.entry(holding.tag).or_insert_with(|| {
+                self.values.push((secret, holding));
+                false
+            });
+        }
+    }
 }
 
 /// The time for which a service that `exec` started has had one value. Times are monotonic.
@@ -408,6 +423,10 @@ impl Holders {
 
         for (secret, new) in report.values {
             let old = holder.secrets.get(&secret).and_then(|held| held.iter().find(|old| old.tag == new.tag));
+            if report.only_adds && old.is_some() {
+                continue;
+            }
+
             let is_working = report.tags[&new.tag];
             let working_since =
                 if is_working { Some(old.and_then(Holding::working_since).unwrap_or(now.monotonic)) } else { None };

@@ -2,7 +2,7 @@
 //!
 //! | reader | counts as evidence that the candidate works once |
 //! |---|---|
-//! | `exec --on-change restart`, `render --watch` | every instance has reported success for the soak time, and runs |
+//! | `exec --on-change restart`, `render --watch`, a client library | every instance has reported success for the soak time, and runs |
 //! | plain `exec` | its process has lived for the soak time, and still runs |
 //! | gateway, Worker, a single `render` | a success is as old as the soak time, and no series of errors is open |
 //! | `WatchAll` | like the first or the third row, once it reports |

@@ -10,7 +10,7 @@ use std::{
 
 use state::{BoundSecret, TypedKey, record::BindingTarget};
 use types::{
-    BindingName, ConsumerRef, Position, Revision, SecretId, StoreId,
+    BindingName, ConsumerRef, Position, Revision, SecretId, StoreId, UnixMillis, Version,
     variables::{Origin, Status, Variable, name_variable},
 };
 
@@ -37,6 +37,9 @@ pub(super) struct Entry {
 }
 
 pub(super) struct Readable {
+    pub(super) store: StoreId,
+    pub(super) version: Version,
+    pub(super) written: UnixMillis,
     pub(super) tag: Tag,
     pub(super) rollout: Option<Position>,
     /// This name supplies its variable.
@@ -55,6 +58,14 @@ impl Entry {
             _ => false,
         }
     }
+}
+
+/// Why a consumer does not get a variable.
+pub(super) enum Omission {
+    /// No edge would pass it. The text is for people.
+    Skipped(String),
+    /// This edge cannot read the secret that supplies it.
+    Unreadable(Box<LookupError>),
 }
 
 /// The groups that a change may have affected.
@@ -80,6 +91,7 @@ pub(super) struct NameSet {
     variables_by_secret: BTreeSet<(SecretId, String)>,
     /// The secrets that have no entry because they lack the consumer's scope, but hide the others of their variable.
     denied: BTreeMap<String, SecretId>,
+    pub(super) omitted: BTreeMap<String, Omission>,
     pub(super) digest: Digest,
     /// The names that the reader has yet to hear of. Those without an entry were removed.
     pub(super) unsent: BTreeSet<Name>,
@@ -94,6 +106,7 @@ impl NameSet {
             entries: BTreeMap::new(),
             variables_by_secret: BTreeSet::new(),
             denied: BTreeMap::new(),
+            omitted: BTreeMap::new(),
             digest: Digest::default(),
             unsent: BTreeSet::new(),
         }
@@ -215,6 +228,7 @@ impl NameSet {
         }
 
         let known = self.entries.keys().map(|name| &name.variable).chain(self.bindings.singles.keys());
+        let known = known.chain(self.omitted.keys());
         let mut without_source: BTreeSet<String> = known.cloned().collect();
         for variable in view.state.variables_from(view.viewpoint(), &self.consumer, None)? {
             without_source.remove(&variable.name);
@@ -248,6 +262,11 @@ impl NameSet {
             };
             group.push((Name { variable: variable.to_owned(), path }, Entry { wanted, secret, outcome }));
         }
+
+        match explain_omission(sources, passed.as_ref(), &group) {
+            Some(omission) => self.omitted.insert(variable.to_owned(), omission),
+            None => self.omitted.remove(variable),
+        };
 
         let mut before = self.take_group(variable);
         match sources.filter(|sources| sources.status == Status::Denied) {
@@ -325,12 +344,38 @@ impl NameSet {
         // A stage reaches an edge without changing the secret's record.
         let stamp = if permitted.secret.candidate.is_none() { permitted.secret.extras.changed } else { None };
         Ok(Readable {
+            store: permitted.secret.store,
+            version: chosen.entry.version,
+            written: chosen.entry.created,
             tag: chosen.entry.value_id.into(),
             rollout: chosen.rollout,
             is_passed,
             since: stamp.map(|stamp| stamp.revision),
         })
     }
+}
+
+fn explain_omission(
+    sources: Option<&Variable<BoundSecret>>,
+    passed: Option<&LookupTarget>,
+    group: &[(Name, Entry)],
+) -> Option<Omission> {
+    let mut errors = group.iter().filter_map(|(_, entry)| Some((&entry.wanted, entry.outcome.as_ref().err()?)));
+    if let Some(passed) = passed {
+        return errors.find(|(wanted, _)| *wanted == passed).map(|(_, error)| Omission::Unreadable(error.clone()));
+    }
+
+    let reason = match sources.map(|sources| sources.status) {
+        Some(Status::Conflict) => "several secrets have this name".to_owned(),
+        Some(Status::Withheld(_)) => {
+            "the name changes how programs run: see `cinnabar app allow --variable`".to_owned()
+        }
+        // Naming it would reveal a secret that the consumer may not see, unless it hides one that the consumer may.
+        Some(Status::Denied) if group.is_empty() => return None,
+        Some(Status::Denied) => "the secret that takes precedence lacks this consumer's scope".to_owned(),
+        Some(Status::Passed) | None => errors.next()?.1.to_string(),
+    };
+    Some(Omission::Skipped(reason))
 }
 
 fn make_target(binding: &BindingName, secret: Option<types::SecretName>) -> LookupTarget {

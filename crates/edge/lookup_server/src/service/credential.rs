@@ -54,6 +54,10 @@ impl Credential {
         Self { connection, peer: None, bearer, timeout: None, kind: ReaderKind::Unmarked, instance: None }
     }
 
+    pub(super) const fn forget_process(&mut self) {
+        self.connection.pid = None;
+    }
+
     pub(super) fn with_token(self, token: &str) -> Self {
         Self { bearer: Some(parse_bearer(format!("Bearer {token}").as_bytes())), ..self }
     }

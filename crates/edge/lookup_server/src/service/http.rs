@@ -5,7 +5,8 @@
 //! | `/v1/secrets` | the names under which the caller reads secrets |
 //! | `/v1/secrets/DB` | the bytes of the value, and nothing else |
 //! | `/v1/secrets/STORE/NAME` | the same for a secret of a bound store |
-//! | `/v1/consumers/KIND/NAME/secrets…` | the same for a user who may act as several consumers |
+//! | `/v1/variables` | all variables, from one state (`variables.rs`) |
+//! | `/v1/consumers/KIND/NAME/…` | the same for a user who may act as several consumers |
 //! | `POST /v1/secrets/DB?failure=REASON` | nothing: the caller reports that the candidate of a rollout has failed |
 //! | `POST /v1/secrets/DB?result=success` | nothing: the caller reports the result of one request with the candidate |
 //!
@@ -44,7 +45,7 @@ use super::{
 /// The longest time that a long poll may wait for a new value.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 /// How often a long poll is rechecked without a new state, because its token may have expired.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The parsed path and query of a request.
 #[derive(Debug, Default)]
@@ -52,11 +53,13 @@ pub(super) struct UrlTarget {
     /// Set if the path names an account but no consumer.
     pub(super) account: Option<AccountTarget>,
     pub(super) consumer: Option<ConsumerTarget>,
-    /// The secret to read. `None` requests the list of names.
+    /// The secret to read. `None` requests the list of names, or the variables.
     pub(super) wanted: Option<LookupTarget>,
+    wants_variables: bool,
     pub(super) freshness: FreshnessTarget,
-    wait: Option<Duration>,
-    failure: Option<String>,
+    pub(super) wait: Option<Duration>,
+    pub(super) using: Option<String>,
+    pub(super) failure: Option<String>,
     result: Option<CandidateResult<'static>>,
 }
 
@@ -117,6 +120,12 @@ impl Service {
         wire::read_grpc_timeout(headers).map_or(Duration::MAX, |timeout| timeout / 2).min(self.options.timeout_max)
     }
 
+    /// Shortens a long poll, so that waiting for `min_position` and reading the value also fit in the time limit.
+    pub(super) fn limit_long_poll(&self, wait: Duration) -> Duration {
+        let limit = self.options.timeout_max;
+        wait.min(limit - self.options.position_timeout.min(limit / 10))
+    }
+
     async fn try_handle_http(
         &self,
         method: &Method,
@@ -131,6 +140,13 @@ impl Service {
             return Err(HttpError::Method);
         }
         parse_query(&mut target, uri.query().unwrap_or_default())?;
+
+        if target.wants_variables {
+            return match is_read {
+                true => Box::pin(self.serve_variables(credential, target, headers, on_long_poll)).await,
+                false => Err(HttpError::Method),
+            };
+        }
 
         // POST is only for reports about a candidate, and reports need POST.
         match (target.failure.as_deref().map(CandidateResult::Failure).or(target.result), is_read) {
@@ -151,10 +167,6 @@ impl Service {
         if let Some(wait) = target.wait
             && (was_missing || headers.contains_key(header::IF_NONE_MATCH))
         {
-            // Shorten the long poll, so that waiting for `min_position` and reading the value also fit in the time
-            // limit.
-            let limit = self.options.timeout_max;
-            let wait = wait.min(limit - self.options.position_timeout.min(limit / 10));
             let deny = |error| self.lookup.deny(&caller, Some(wanted), error);
             let reader = self.lookup.identify_reader(&caller, target.freshness).map_err(deny)?;
 
@@ -171,7 +183,7 @@ impl Service {
                     Err(error) => Err(deny(error)),
                 }
             };
-            self.wait_while(wait, POLL_INTERVAL, is_unchanged).await?;
+            self.wait_while(self.limit_long_poll(wait), POLL_INTERVAL, is_unchanged).await?;
         }
 
         let found = self.lookup.fetch(&caller, wanted, target.freshness).await?;
@@ -209,7 +221,11 @@ impl Service {
     }
 
     /// Authenticates the caller, and waits for the requested position.
-    async fn find_http_caller(&self, credential: &Credential, target: &UrlTarget) -> Result<Caller, HttpError> {
+    pub(super) async fn find_http_caller(
+        &self,
+        credential: &Credential,
+        target: &UrlTarget,
+    ) -> Result<Caller, HttpError> {
         let account = target.account.as_ref();
         let freshness = target.freshness;
         let proven = match credential.verify_caller(&self.authenticator, target.consumer.clone()) {
@@ -260,9 +276,11 @@ impl Service {
                 Err(HttpError::Request(PublicError::new(ErrorKind::NotBound, message)))
             }
             Inferred::Several(ConsumerRef { kind, name, .. }) => {
-                let message = format!(
-                    "uid {uid} may act as several consumers: specify one, as in /v1/consumers/{kind}/{name}/secrets"
-                );
+                let example = match target.wants_variables {
+                    true => format!("load(\"{name}\") or /v1/consumers/{kind}/{name}/variables"),
+                    false => format!("/v1/consumers/{kind}/{name}/secrets"),
+                };
+                let message = format!("uid {uid} may act as several consumers: specify one, as in {example}");
                 Err(HttpError::Request(PublicError::new(ErrorKind::InvalidArgument, message)))
             }
         }
@@ -312,7 +330,8 @@ impl From<LookupError> for HttpError {
 
 pub(super) fn parse_path(path: &str) -> Result<UrlTarget, HttpError> {
     let unknown = || {
-        let message = "this path does not exist: read a secret at /v1/secrets/NAME, or list all names at /v1/secrets";
+        let message = "this path does not exist: read all variables at /v1/variables, read a secret at \
+                       /v1/secrets/NAME, or list all names at /v1/secrets";
         HttpError::Request(PublicError::new(ErrorKind::NotFound, message))
     };
 
@@ -336,6 +355,7 @@ pub(super) fn parse_path(path: &str) -> Result<UrlTarget, HttpError> {
 
     let (binding, secret) = match rest {
         ["secrets"] => return Ok(UrlTarget { account, consumer, ..UrlTarget::default() }),
+        ["variables"] => return Ok(UrlTarget { account, consumer, wants_variables: true, ..UrlTarget::default() }),
         ["secrets", binding] => ((*binding).to_owned(), None),
         ["secrets", store, secret] => {
             (types::name_store_binding(store), Some(parse::name("secret", (*secret).to_owned())?))
@@ -353,6 +373,11 @@ fn parse_query(target: &mut UrlTarget, query: &str) -> Result<(), HttpError> {
                 .map_err(|_| FieldError::new(&*name, "is not a duration: use a value such as 500ms, 25s or 2m"))
         };
         match &*name {
+            "using" if target.wants_variables => target.using = Some(value.to_string()),
+            name if target.wants_variables && !["max_age", "min_position", "wait", "failure"].contains(&name) => {
+                let reason = "has an unknown parameter: use max_age, min_position, wait, using or failure";
+                return Err(FieldError::new("query", reason).into());
+            }
             "previous" if matches!(&*value, "" | "true" | "1") => target.set_version(VersionChoice::Previous)?,
             "previous" if matches!(&*value, "false" | "0") => {}
             "version" => {
@@ -459,9 +484,8 @@ pub(super) fn json_response(status: StatusCode, body: Body) -> http::Response<Bo
     response
 }
 
-/// Encodes an error as JSON, with the matching status and headers.
+/// Like [`encode_error`], with advice for a consumer.
 pub fn build_error_response(error: &PublicError) -> http::Response<Body> {
-    let status = StatusCode::from_u16(error.kind.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     // The default advice for authentication and permission errors is written for operators, so replace it with advice
     // for consumers.
     let next = match error.kind {
@@ -470,7 +494,12 @@ pub fn build_error_response(error: &PublicError) -> http::Response<Body> {
         }
         kind => kind.advice(),
     };
+    encode_error(error, next)
+}
 
+/// Encodes an error as JSON, with the matching status and headers.
+pub fn encode_error(error: &PublicError, next: &str) -> http::Response<Body> {
+    let status = StatusCode::from_u16(error.kind.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut json = serde_json::json!({ "kind": error.kind.name(), "message": error.message, "next": next });
     if !error.reason.is_empty() {
         json["reason"] = error.reason.as_str().into();

@@ -4,3 +4,4 @@ mod frames;
 mod grpc;
 mod http;
 mod large;
+mod variables;

@@ -16,7 +16,7 @@ use std::{sync::Arc, time::Duration};
 
 use axum::{Router, body::HttpBody, extract::Request};
 use http::{Response, StatusCode, request::Parts};
-use lookup::{Authorized, Caller, Lookup, LookupError, Tree, VersionChoice};
+use lookup::{AppSecret, Authorized, Caller, History, Lookup, LookupError, Tree, VersionChoice};
 use runtime::{config::VaultMounts, health::Readiness, listen::Peer};
 use serde_json::{Map, Value, json};
 use tokio::sync::Semaphore;
@@ -32,6 +32,7 @@ pub use self::{
 use super::{
     Credential, Service,
     http::{forbid_caching, held_body, json_response},
+    variables::OpenedVariables,
 };
 use crate::http::{announce_close, has_http1_body};
 
@@ -289,12 +290,36 @@ fn keep_slot(head: &Parts, login: &Login) {
 }
 
 fn encode_kv(lookup: &Lookup, tree: &Tree<'_>, read: &KvRead, path: &str) -> Result<Zeroizing<String>, LookupError> {
+    if !matches!(read, KvRead::List)
+        && let Some(app) = tree.find_app(path)?
+    {
+        return encode_app(lookup, &app, read);
+    }
+
     match read {
         KvRead::Unversioned => decrypt_and_encode(lookup, read, &tree.authorize(path, VersionChoice::Current)?),
         KvRead::Data(which) => decrypt_and_encode(lookup, read, &tree.authorize(path, *which)?),
         KvRead::Metadata => Ok(wrap_data(response::encode_metadata(&tree.read_history(path)?)).into()),
         KvRead::List => Ok(wrap_data(json!({ "keys": tree.list(path)? })).into()),
     }
+}
+
+/// An app has only its present version, and no binary values, because all fields of a secret are text.
+fn encode_app(lookup: &Lookup, app: &AppSecret<'_>, read: &KvRead) -> Result<Zeroizing<String>, LookupError> {
+    let (current, written) = app.version();
+    let version = match read {
+        KvRead::Data(VersionChoice::Exact(wanted)) if *wanted != current => return Err(LookupError::NoSuchPath),
+        KvRead::Data(_) => Some((current, written)),
+        KvRead::Unversioned => None,
+        KvRead::Metadata | KvRead::List => {
+            let history = History { current, created: written, versions: [(current, written)].into(), versions_max: 1 };
+            return Ok(wrap_data(response::encode_metadata(&history)).into());
+        }
+    };
+
+    let variables = app.authorize()?;
+    let fields = serde_json::to_vec(&OpenedVariables::decrypt(lookup, &variables)?.text).unwrap_or_default();
+    Ok(response::encode_read(&Zeroizing::new(fields), version))
 }
 
 fn decrypt_and_encode(

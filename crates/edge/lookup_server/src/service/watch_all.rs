@@ -61,13 +61,10 @@ impl OpenWatch {
         freshness.min_position = freshness.min_position.max(resume.map(|token| token.position));
 
         let caller = service.verify_caller(credential, named)?;
-        let serving = service.lookup.serving();
-        let began = serving.now();
+        let began = service.lookup.serving().now();
         service.catch_up(credential, &caller, freshness).await?;
 
-        // A checkpoint from after the call began covers whatever the reader has seen of this history.
-        let is_unreachable = |position| serving.position() < Some(position) && serving.checkpoint_time() > Some(began);
-        if resume.take_if(|token| serving.is_lost(token.position) || is_unreachable(token.position)).is_some() {
+        if resume.take_if(|token| service.is_unreachable(token.position, began)).is_some() {
             freshness = FreshnessTarget::from(request.freshness);
         }
         let deny = |error| service.lookup.deny(&caller, None, error);

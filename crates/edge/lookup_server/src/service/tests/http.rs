@@ -13,13 +13,13 @@ use tonic::codegen::http::{Request, Response, StatusCode};
 use super::grpc::{Grpc, grpc};
 use crate::service::{FrameLimits, Service, ServiceOptions};
 
-struct Http {
-    grpc: Grpc,
-    service: Service,
+pub(super) struct Http {
+    pub(super) grpc: Grpc,
+    pub(super) service: Service,
 }
 
 impl Http {
-    async fn new(peers: Vec<LocalUserRule>) -> Self {
+    pub(super) async fn new(peers: Vec<LocalUserRule>) -> Self {
         let grpc = grpc(vec![], ServiceOptions::default()).await;
         let node = "edge-1".parse().unwrap();
         let stop = tokio_util::sync::CancellationToken::new();
@@ -28,7 +28,7 @@ impl Http {
         Self { grpc, service }
     }
 
-    async fn send_get(&self, path: &str, headers: &[(&str, &str)]) -> (StatusCode, Response<()>, Vec<u8>) {
+    pub(super) async fn send_get(&self, path: &str, headers: &[(&str, &str)]) -> (StatusCode, Response<()>, Vec<u8>) {
         let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         send_get(self.service.clone(), path.to_owned(), headers).await
     }
@@ -51,13 +51,13 @@ impl Http {
         (responses, String::from_utf8(left.unwrap_or_default().to_vec()).unwrap())
     }
 
-    fn token(&self) -> String {
+    pub(super) fn token(&self) -> String {
         let request = self.grpc.with_token(());
         request.metadata().get("authorization").unwrap().to_str().unwrap().to_owned()
     }
 }
 
-async fn send_get(
+pub(super) async fn send_get(
     service: Service,
     path: String,
     headers: Vec<(String, String)>,
@@ -74,7 +74,7 @@ async fn send_get(
     (head.status, Response::from_parts(head, ()), bytes)
 }
 
-fn header<'a>(response: &'a Response<()>, name: &str) -> &'a str {
+pub(super) fn header<'a>(response: &'a Response<()>, name: &str) -> &'a str {
     response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lookup::Tree;
+use lookup::{APP_MOUNT, Tree};
 use runtime::config::VaultMounts;
 use serde_json::{Map, Value, json};
 use types::vault_path::{KvVersion, strip_directory};
@@ -47,9 +47,9 @@ impl Mounts<'_> {
         described
     }
 
-    /// Describes the mounts in which the caller has a binding.
+    /// Describes the mounts in which the caller has a binding, or its variables.
     pub(super) fn describe_bound(self, tree: &Tree<'_>) -> Map<String, Value> {
-        let paths = tree.list_bound_paths().map(|path| self.split(path));
+        let paths = tree.list_bound_paths().chain(tree.is_app().then_some(APP_MOUNT)).map(|path| self.split(path));
         paths.map(|path| (format!("{}/", path.mount), describe_mount(path.version))).collect()
     }
 
@@ -60,7 +60,7 @@ impl Mounts<'_> {
             let request = KvRequest { path: path.trim_matches('/').to_owned(), lists, version: String::new() };
             let is_covered = match request.resolve(self) {
                 Ok((KvRead::List, directory)) => tree.covers_directory(&directory),
-                Ok((_, secret)) => tree.covers_secret(&secret),
+                Ok((_, secret)) => tree.covers_secret(&secret) || tree.has_app_at(&secret),
                 Err(_) => false,
             };
             if is_covered {
