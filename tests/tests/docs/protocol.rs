@@ -29,7 +29,7 @@ const INTRODUCTION: &str = "\
 # gRPC calls
 
 This page is generated from `proto/cinnabar/v1/`. Edges serve `Lookup`, and control nodes serve the other services.
-The guides show how to [write](../guides/write-from-a-program.md) and [read](../guides/read-from-a-program.md).
+The [guide](../guides/grpc.md) shows how to write and read.
 Times are in milliseconds since 1970.
 
 ## The ten main calls
@@ -69,7 +69,17 @@ struct Definition {
     used_types: Vec<String>,
 }
 
+/// Returns the types of the key and the value if the field is a map.
+fn find_map<'a>(message: &'a DescriptorProto, field: &FieldDescriptorProto) -> Option<&'a [FieldDescriptorProto]> {
+    let entry = message.nested_type.iter().find(|entry| field.type_name().ends_with(&format!(".{}", entry.name())))?;
+    Some(&entry.field)
+}
+
 fn describe_type(message: &DescriptorProto, field: &FieldDescriptorProto) -> String {
+    if let Some([key, value]) = find_map(message, field) {
+        return format!("map from {} to {}", describe_type(message, key), describe_type(message, value));
+    }
+
     let scalar = || field.r#type().as_str_name().trim_start_matches("TYPE_").to_lowercase();
     let name = field.type_name.as_deref().map_or_else(scalar, link);
     match field.oneof_index {
@@ -90,7 +100,8 @@ fn list_definitions(file: &FileDescriptorProto) -> Vec<(String, Definition)> {
                 find_comment(file, &[MESSAGES, index, MEMBERS, member]),
             ]
         });
-        let used_types = message.field.iter().filter_map(|field| field.type_name.clone()).collect();
+        let used_types = message.field.iter().filter(|field| find_map(message, field).is_none());
+        let used_types = used_types.filter_map(|field| field.type_name.clone()).collect();
         let comment = find_comment(file, &[MESSAGES, index]);
         definitions.push((message.name().into(), Definition { comment, rows: rows.collect(), used_types }));
     }

@@ -193,7 +193,12 @@ impl Client {
         loop {
             let step = deadline.saturating_duration_since(Instant::now()).min(WAIT_STEP);
             let deadline_ms = to_millis(step).max((!wait.is_zero()).into());
-            let request = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store: store.clone() };
+            let request = v1::WaitLiveRequest {
+                position: Some(position.into()),
+                deadline_ms,
+                store: store.clone(),
+                rollout: None,
+            };
 
             let error = match self.timeout(step + WAIT_MARGIN).wait_live_once(request).await {
                 Ok(reply) if reply.is_everywhere() || wait.is_zero() => return Ok(reply),

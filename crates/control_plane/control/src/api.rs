@@ -5,6 +5,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod handed_over;
+mod json;
 pub(crate) mod large;
 mod reflection;
 pub(crate) mod rest;

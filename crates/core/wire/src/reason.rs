@@ -40,6 +40,9 @@ reasons! {
         "The change was committed, but did not reach every edge within the wait.";
     COMMITTED_EDGE_AWAY = "committed_edge_away" [position, edges_live, edges_known, until_ms]
         "The change was committed, but an edge that is away may still accept what it withdraws.";
+    ROLLOUT_RUNNING = "rollout_running" [position] "The write was committed, but its rollout has not ended within the wait.";
+    ROLLOUT_NOT_PROMOTED = "rollout_not_promoted" [position]
+        "The write's rollout has failed, was aborted or was overtaken, so its values were dropped.";
     READERS_CUT_OFF = "readers_cut_off" [] "A change of environments would cut off known readers, and `force` is not set.";
     LEVEL_NEEDED = "level_needed" [needed] "The request needs a higher feature level.";
     NODE_TOO_OLD = "node_too_old" [needed] "The control node runs an earlier release than the request needs.";

@@ -375,7 +375,7 @@ fn consumers() -> Vec<Call> {
         }),
         call("Receipts.WaitLive", |_, _| {
             let position = Some(v1::Position { generation: 1, revision: 1 });
-            v1::WaitLiveRequest { position, deadline_ms: 1000, store: None }.encode_to_vec()
+            v1::WaitLiveRequest { position, deadline_ms: 1000, ..Default::default() }.encode_to_vec()
         }),
     ]
 }

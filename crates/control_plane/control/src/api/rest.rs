@@ -18,7 +18,7 @@
 mod advice;
 mod audit;
 mod bindings;
-mod body;
+pub(super) mod body;
 mod codes;
 mod deleted;
 pub(crate) mod forms;

@@ -24,7 +24,7 @@ use wire::{
 use crate::{
     api::{
         admission::{Access, guard_routes},
-        reflection, rest,
+        json, reflection, rest,
         services::{Services, history, peers::PeersService, public, serve_in_frames},
     },
     cluster::{peers::RaftService, scripts},
@@ -113,6 +113,7 @@ fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, readin
 
     let guard = |access, routes: Routes| guard_routes(core, access, routes.into_axum_router());
     rest::router(core)
+        .merge(json::router(core))
         .merge(guard_routes(core, Access::Callers, reflection::router()))
         .merge(guard_routes(core, Access::Callers, build_public_routes(core)))
         .merge(guard(Access::Nodes, for_nodes))

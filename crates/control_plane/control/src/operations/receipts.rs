@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use feed::Liveness;
 use state::{GrantScope, Right, State};
-use types::{KeyDomain, NodeId, Position, Revision, StoreId, UnixMillis, join_first, join_first_of};
+use types::{KeyDomain, NodeId, Position, Revision, StoreId, UnixMillis, join_first, join_first_of, to_millis};
 use wire::{
     ErrorKind, PublicError,
     parse::{FieldError, StoreTarget, required},
@@ -12,15 +12,23 @@ use wire::{
 };
 
 use crate::{
-    cluster::{absences::AwayEdges, live::find_counted_domain},
+    cluster::{absences::AwayEdges, live::find_counted_domain, rollouts::wording},
     core::Core,
     error::ApiError,
-    operations::operation::{Need, Operation},
-    request::{call::Call, caller::Caller, resolve},
+    operations::{
+        operation::{Need, Operation},
+        rollouts::classify_end,
+    },
+    request::{
+        call::Call,
+        caller::Caller,
+        resolve::{self, ResolvedStore},
+    },
 };
 
 /// The wait stops up to this long before the call's deadline, so that the response still arrives.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(2);
+const ROLLOUT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A reply names at most this many edges that are behind, and this many control nodes that are silent.
 const NAMES_MAX: usize = 100;
 const NAMES_SHOWN: usize = 8;
@@ -30,7 +38,7 @@ pub(crate) static WAIT_LIVE: Operation<v1::WaitLiveRequest, v1::WaitLiveReply> =
     Operation::read("receipts.wait_live", Need::Known, &wait_live).polled();
 
 async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) -> Result<v1::WaitLiveReply, ApiError> {
-    let position = Position::from(required("position", message.position)?);
+    let position = Position::from(required("position", message.rollout.or(message.position))?);
     wire::parse::check_position("position", position)?;
     let _waiting = if message.deadline_ms > 0 { Some(call.begin_wait()?) } else { None };
     let store: Option<StoreTarget> =
@@ -42,9 +50,9 @@ async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) ->
             let message = format!("a restore has discarded the write at {position}: write it again");
             return Err(ApiError::new(ErrorKind::Precondition, message).with_reason(reason::POSITION_LOST));
         }
-        Ok((state.position(), EdgeCounter::new(state, caller, store.map(|store| store.id))))
+        Ok((state.position(), EdgeCounter::new(state, caller, store.as_ref().map(|store| store.id)), store))
     });
-    let (head, counter) = read.await?;
+    let (head, counter, store) = read.await?;
     if position > head {
         return Err(FieldError::new(
             "position",
@@ -53,7 +61,74 @@ async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) ->
         .into());
     }
 
-    counter.wait(&core, &call, position, message.deadline_ms, true).await
+    if message.rollout.is_none() {
+        return counter.wait(&core, &call, position, message.deadline_ms, true).await;
+    }
+
+    let started = core.clock.monotonic();
+    let wait = limit_wait(&core, &call).min(Duration::from_millis(message.deadline_ms));
+    let promotion = wait_for_promotion(&core, &required("store", store)?, position, started + wait).await?;
+    let left = wait.saturating_sub(core.clock.monotonic() - started);
+    let live = counter.wait(&core, &call, promotion.position, to_millis(left).max(1), true).await?;
+    Ok(v1::WaitLiveReply { etags: promotion.etags.into_iter().collect(), ..live })
+}
+
+struct Promotion {
+    /// A position at which the rollout's values are current.
+    position: Position,
+    /// By secret id.
+    etags: Vec<(String, String)>,
+}
+
+/// `deadline` is on the monotonic clock.
+async fn wait_for_promotion(
+    core: &Core,
+    store: &ResolvedStore,
+    rollout: Position,
+    deadline: Duration,
+) -> Result<Promotion, ApiError> {
+    loop {
+        if let Some(promotion) = find_promotion(&core.consensus.local_state(), store, rollout)? {
+            return Ok(promotion);
+        }
+        if core.clock.monotonic() >= deadline || !core.pause(ROLLOUT_POLL_INTERVAL).await {
+            let message = format!("committed at {rollout}, but its rollout is still running");
+            let error = ApiError::new(ErrorKind::NotLive, message).with_reason(reason::ROLLOUT_RUNNING);
+            return Err(error.with_argument("position", rollout));
+        }
+    }
+}
+
+fn find_promotion(state: &State, store: &ResolvedStore, rollout: Position) -> Result<Option<Promotion>, ApiError> {
+    let Some(record) = state.rollout(store.account, rollout)?.filter(|record| record.store == store.id) else {
+        let message = format!("the store has no rollout {rollout}, or it has ended too long ago");
+        return Err(ApiError::new(ErrorKind::NotFound, message).with_subject("rollout"));
+    };
+    let Some((_, end)) = &record.end else { return Ok(None) };
+
+    if classify_end(end) != v1::RolloutState::Promoted {
+        let message = format!("the new values were rolled back: {}", wording::describe_result(end, &record));
+        let error = ApiError::new(ErrorKind::Precondition, message).with_reason(reason::ROLLOUT_NOT_PROMOTED);
+        return Err(error.with_argument("position", rollout));
+    }
+
+    let mut last_change = rollout.revision;
+    let mut etags = Vec::new();
+    for (id, version) in &record.secrets {
+        let secret = state.secret(store.id, *id)?;
+        last_change =
+            last_change.max(secret.as_ref().map_or(state.position().revision, |secret| secret.stamp().revision));
+        if let Some(secret) = secret.filter(|secret| secret.current == *version) {
+            etags.push((id.to_string(), state.compute_etag(*id, secret.stamp()).to_text()));
+        }
+    }
+    Ok(Some(Promotion { position: skip_withdrawals(state, state.position(), last_change), etags }))
+}
+
+/// How long a call may wait, so that its response still arrives.
+fn limit_wait(core: &Core, call: &Call) -> Duration {
+    let left = call.time_left(core);
+    left - RESPONSE_MARGIN.min(left / 4)
 }
 
 /// Returns the receipt of a write that has changed nothing. The newest position may be somebody else's withdrawal, whose
@@ -92,8 +167,7 @@ impl EdgeCounter {
         is_repeatable: bool,
     ) -> Result<v1::WaitLiveReply, ApiError> {
         let domain = self.domain.as_ref();
-        let left = call.time_left(core);
-        let limit = left - RESPONSE_MARGIN.min(left / 4);
+        let limit = limit_wait(core, call);
         let mut wait = Duration::from_millis(wait_ms).min(limit);
 
         // A cluster without edges waits for its first. But nobody waits for those that are away.
@@ -151,6 +225,7 @@ impl EdgeCounter {
             edges_lingering: count(away.lingering.len()),
             lingering: name(&away.lingering),
             lingering_until_ms: away.lingering_until.map_or(0, UnixMillis::get),
+            ..Default::default()
         })
     }
 }

@@ -263,6 +263,17 @@ fn show_rollout_secret(
     Ok(v1::RolloutSecret { id: secret.to_string(), name, version: version.get(), ..Default::default() })
 }
 
+pub(super) const fn classify_end(end: &RolloutEnd) -> v1::RolloutState {
+    match end {
+        RolloutEnd::Completed | RolloutEnd::Promoted { .. } | RolloutEnd::Untried { .. } => v1::RolloutState::Promoted,
+        RolloutEnd::Failed(_) => v1::RolloutState::Failed,
+        RolloutEnd::Aborted { .. } => v1::RolloutState::Aborted,
+        RolloutEnd::Replaced | RolloutEnd::RolledBack | RolloutEnd::Deleted | RolloutEnd::Moved => {
+            v1::RolloutState::Overtaken
+        }
+    }
+}
+
 /// Converts a rollout to its API message. For a running rollout, this reads the whole node registry.
 pub(crate) fn show_rollout(
     core: &Core,
@@ -286,16 +297,7 @@ pub(crate) fn show_rollout(
     };
 
     if let Some((ended, end)) = &record.end {
-        shown.set_state(match end {
-            RolloutEnd::Completed | RolloutEnd::Promoted { .. } | RolloutEnd::Untried { .. } => {
-                v1::RolloutState::Promoted
-            }
-            RolloutEnd::Failed(_) => v1::RolloutState::Failed,
-            RolloutEnd::Aborted { .. } => v1::RolloutState::Aborted,
-            RolloutEnd::Replaced | RolloutEnd::RolledBack | RolloutEnd::Deleted | RolloutEnd::Moved => {
-                v1::RolloutState::Overtaken
-            }
-        });
+        shown.set_state(classify_end(end));
         if let RolloutEnd::Untried { .. } = end {
             shown.warning = wording::describe_end(end);
         }

@@ -232,7 +232,7 @@ async fn wait_live(
     position: v1::Position,
     deadline_ms: u64,
 ) -> Result<v1::WaitLiveReply, PublicError> {
-    let mut request = Request::new(v1::WaitLiveRequest { position: Some(position), deadline_ms, store: None });
+    let mut request = Request::new(v1::WaitLiveRequest { position: Some(position), deadline_ms, ..Default::default() });
     request.metadata_mut().insert("authorization", node.bearer().parse().unwrap());
     let reply = ReceiptsClient::new(node.channel(None)).wait_live(request).await;
     reply.map(tonic::Response::into_inner).map_err(|status| PublicError::from_status(&status))

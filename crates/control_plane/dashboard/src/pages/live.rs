@@ -32,7 +32,8 @@ pub(crate) async fn describe(
     store: Option<v1::StoreRef>,
     deadline_ms: u64,
 ) -> Result<Html, Problem> {
-    let message = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store: store.clone() };
+    let message =
+        v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store: store.clone(), rollout: None };
     let reply = match request.api.call(message.clone()).await {
         Err(error) if error.kind == ErrorKind::NotLive => {
             request.call(v1::WaitLiveRequest { deadline_ms: 0, ..message }).await?

@@ -21,7 +21,7 @@ use crate::{api::large::count_bytes_to_reserve, core::Core, error::ApiError};
 /// The timeout for receiving a body. A client on a slow link can send smaller requests.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) fn malformed(reason: impl std::fmt::Display) -> ApiError {
+pub(crate) fn malformed(reason: impl std::fmt::Display) -> ApiError {
     ApiError::new(ErrorKind::InvalidArgument, format!("the request body is not valid: {reason}")).with_subject("body")
 }
 
@@ -32,7 +32,7 @@ const UNROUTED_DRAIN_BYTES_MAX: usize = 64 << 10;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads a whole body, with a timeout and a size limit. The buffer is wiped on drop.
-pub(super) async fn read(core: &Arc<Core>, mut body: Body, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>, ApiError> {
+pub(crate) async fn read(core: &Arc<Core>, mut body: Body, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>, ApiError> {
     let Some(read) = timeout(&*core.clock, TIMEOUT, collect_body(&mut body, bytes_max)).await else {
         let message = format!(
             "the request body was not received within {TIMEOUT:?}, so nothing was changed: try again, or send a \
@@ -48,7 +48,7 @@ pub(super) async fn read(core: &Arc<Core>, mut body: Body, bytes_max: usize) -> 
 }
 
 /// Discards the body of a request that has no handler. Its sender is unknown, so only a little is read.
-pub(super) async fn discard(core: &Core, mut body: Body) {
+pub(crate) async fn discard(core: &Core, mut body: Body) {
     timeout(&*core.clock, DRAIN_TIMEOUT, drain(&mut body, UNROUTED_DRAIN_BYTES_MAX)).await;
 }
 
@@ -99,7 +99,7 @@ async fn collect_body(body: &mut Body, bytes_max: usize) -> Result<Zeroizing<Vec
     Ok(bytes)
 }
 
-pub(super) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
+pub(crate) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
     parse(bytes, |_| {})
 }
 

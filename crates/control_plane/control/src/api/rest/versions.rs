@@ -145,7 +145,7 @@ pub(super) async fn receipt(request: RestRequest) -> Result<RestResponse<Arrival
     let account = request.query.get("account_id").unwrap_or_default().to_owned();
     let store = request.query.get("store_id").map(|store| v1::StoreRef { account, store: store.to_owned() });
 
-    let message = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store };
+    let message = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store, rollout: None };
     let reply = request.run(&operations::receipts::WAIT_LIVE, message).await?;
 
     let live = reply.is_everywhere();
