@@ -304,7 +304,7 @@ fn cli_page_lists_every_environment_variable() {
 
     let missing: BTreeSet<&str> = variables
         .map(|(_, name)| name.trim_matches('"'))
-        .filter(|name| *name != REGENERATE_VARIABLE && !page.contains(&format!("`{name}`")))
+        .filter(|name| *name != REGENERATE_VARIABLE && !name.ends_with('_') && !page.contains(&format!("`{name}`")))
         .collect();
     assert!(missing.is_empty(), "not in docs/reference/cli.md: {missing:?}");
 }

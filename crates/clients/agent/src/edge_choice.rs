@@ -86,7 +86,7 @@ fn is_configured(own: &Path, samples: &Path) -> bool {
 
 /// Returns the selected context, if any. A systemd service has no HOME, and therefore no context file.
 fn find_context(session: &Session) -> Result<Option<Context>, Failure> {
-    let has_contexts = Contexts::path().is_ok() && !session.contexts()?.contexts.is_empty();
+    let has_contexts = session.uses_variables() || Contexts::path().is_ok() && !session.contexts()?.contexts.is_empty();
     if has_contexts || session.global.context.is_some() { session.context().map(Some) } else { Ok(None) }
 }
 

@@ -33,6 +33,7 @@ pub mod system;
 mod terminal;
 pub mod trust;
 pub mod value;
+mod variable_context;
 
 pub use context::{Context, ContextError, Contexts, EdgeContext};
 pub use destination::{Destination, OpenDestination};

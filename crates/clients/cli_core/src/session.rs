@@ -17,7 +17,7 @@ use runtime::{
 use types::Position;
 use wire::{ErrorKind, reason, v1};
 
-use crate::{Context, Contexts, Failure, Global, Output, arguments::reject_value, trust};
+use crate::{Context, Contexts, Failure, Global, Output, arguments::reject_value, trust, variable_context};
 
 /// A control node that does not respond in this time is considered down, if the context has another one.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -92,19 +92,49 @@ impl Session {
         Ok(Contexts::load(&Contexts::path()?)?)
     }
 
-    /// Returns the context that `--context` names, or the current one. `--proxy` overrides its proxy.
+    /// Whether environment variables take the place of a saved context.
+    pub fn uses_variables(&self) -> bool {
+        self.global.context.is_none() && variable_context::is_set()
+    }
+
+    /// Returns the context that `--context` names, or that of the variables, or the current one. `--proxy` overrides its
+    /// proxy.
     pub fn context(&self) -> Result<Context, Failure> {
-        let context = self.contexts()?.choose(self.global.context.as_deref())?.1.clone();
+        let context = match self.uses_variables() {
+            true => variable_context::read(self.global.timeout)?,
+            false => self.contexts()?.choose(self.global.context.as_deref())?.1.clone(),
+        };
         Ok(Context { proxy: self.global.proxy.clone().or(context.proxy), ..context })
     }
 
     pub fn context_name(&self) -> Result<String, Failure> {
-        Ok(self.contexts()?.choose(self.global.context.as_deref())?.0.to_owned())
+        if self.uses_variables() {
+            return Ok(variable_context::NAME.to_owned());
+        }
+
+        let contexts = self.contexts()?;
+        let (name, context) = contexts.choose(self.global.context.as_deref())?;
+        if self.global.context.is_none() {
+            variable_context::check_same_cluster(name, context)?;
+        }
+        variable_context::check_one_token(name)?;
+        Ok(name.to_owned())
+    }
+
+    /// Like [`Self::context_name`], for a command that changes the context.
+    pub fn saved_context_name(&self) -> Result<String, Failure> {
+        if self.uses_variables() {
+            let message =
+                "this command changes a context: name one with -c, or unset CINNABAR_TOKEN and CINNABAR_TOKEN_FILE";
+            return Err(Failure::usage(message));
+        }
+        self.context_name()
     }
 
     /// Creates a session that keeps the current context even if `context use` later selects another.
     pub fn pin_context(&self) -> Result<Self, Failure> {
-        Ok(Self::new(&Global { context: Some(self.context_name()?), ..self.global.clone() }))
+        let context = if self.uses_variables() { None } else { Some(self.context_name()?) };
+        Ok(Self::new(&Global { context, ..self.global.clone() }))
     }
 
     /// Returns a session for a command that keeps running. Its messages never block.
@@ -192,13 +222,11 @@ impl Session {
         addresses: Vec<String>,
         token: Option<Token>,
     ) -> Result<Config, Failure> {
-        let config = configure(context, addresses, token)?.members(context.members.clone());
-        Ok(config.control_only().on_update(trust::save_updates(
-            self.context_name()?,
-            context,
-            self.out,
-            self.is_lasting,
-        )))
+        let config = configure(context, addresses, token)?.members(context.members.clone()).control_only();
+        if self.uses_variables() {
+            return Ok(config);
+        }
+        Ok(config.on_update(trust::save_updates(self.context_name()?, context, self.out, self.is_lasting)))
     }
 
     /// Creates one client per control node, paired with its address. The clients do not retry.
@@ -256,7 +284,7 @@ impl Session {
 
     /// Prints which cluster the command changed, if the user has several contexts.
     fn print_changed_cluster(&self) {
-        if !self.changed.load(Ordering::Relaxed) {
+        if !self.changed.load(Ordering::Relaxed) || self.uses_variables() {
             return;
         }
         if let Ok(contexts) = self.contexts()

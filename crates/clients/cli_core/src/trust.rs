@@ -46,6 +46,10 @@ fn is_read_only(error: &ContextError) -> bool {
 
 /// Saves the CAs in `reply`, which reflects the cluster's latest state and has arrived over a verified connection.
 pub fn store_authorities(session: &Session, reply: &v1::ShowAuthorityReply) -> Result<(), Failure> {
+    if session.uses_variables() {
+        return Ok(());
+    }
+
     let stored = change_context(&session.context_name()?, |context| {
         // Version 0 means that the CA was never rotated, so the context is already up to date.
         if !reply.authorities.is_empty() && (reply.version > 0 || trust_version(&context.ca) > 0) {

@@ -28,8 +28,9 @@ use self::inherited::Inherited;
 use crate::{platform, text_variable};
 
 /// The variables that hold a credential of this process.
-const TOKEN_VARIABLES: [&str; 2] = ["CINNABAR_CONSUMER_TOKEN", "CINNABAR_ID_TOKEN"];
-const PROXY_VARIABLE: &str = "CINNABAR_PROXY";
+const TOKEN_VARIABLES: [&str; 5] =
+    ["CINNABAR_CONTEXT_TOKEN", "CINNABAR_CONSUMER_TOKEN", "CINNABAR_ID_TOKEN", "CINNABAR_TOKEN", "CINNABAR_TOKEN_FILE"];
+const PROXY_VARIABLES: [&str; 2] = ["CINNABAR_PROXY", "CINNABAR_CONTEXT_PROXY"];
 /// With these, a child could act as this service towards systemd.
 const SYSTEMD_VARIABLES: [&str; 6] =
     ["NOTIFY_SOCKET", "LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES", "WATCHDOG_PID", "WATCHDOG_USEC"];
@@ -191,8 +192,10 @@ fn remove_credentials(command: &mut Command) {
     for name in TOKEN_VARIABLES {
         command.env_remove(name);
     }
-    if text_variable(PROXY_VARIABLE).is_some_and(|url| url.contains('@')) {
-        command.env_remove(PROXY_VARIABLE);
+    for name in PROXY_VARIABLES {
+        if text_variable(name).is_some_and(|url| url.contains('@')) {
+            command.env_remove(name);
+        }
     }
 }
 

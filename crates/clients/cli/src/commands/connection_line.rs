@@ -59,7 +59,8 @@ pub(super) async fn compose(session: &Session, trusted: &v1::ShowAuthorityReply)
         addresses.retain(|address| !is_loopback(address));
     }
 
-    let name = quote_if_needed(choose_name(&session.context_name()?, &addresses[0]));
+    let own_name = if session.uses_variables() { "default".to_owned() } else { session.context_name()? };
+    let name = quote_if_needed(choose_name(&own_name, &addresses[0]));
     let control = quote_if_needed(&addresses.join(","));
     let mut line = format!("cinnabar context add {name} --control {control} --ca-fingerprint {fingerprint}");
     for (option, value) in [("--account", session.account()?), ("--edge", context.edge_urls.join(","))] {

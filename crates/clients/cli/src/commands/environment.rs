@@ -1,5 +1,5 @@
-//! Runs `context exec` and `context env`, which put the context into the environment, where wrangler, Cloudflare's SDKs
-//! and Terraform look for it.
+//! Runs `context exec` and `context env`, which put the context into the environment, where wrangler, Cloudflare's SDKs,
+//! Terraform and our client libraries look for it.
 //!
 //! **Invariant**: The token never appears on a terminal or in an argument. `exec` passes it to a single command, and
 //! `env` prints it only if stdout is redirected, for a shell to evaluate.
@@ -28,14 +28,15 @@ const CREDENTIAL_VARIABLES: [&str; 5] =
 /// Runs the command in place of this process.
 pub(super) async fn exec(session: &Session, command: Vec<OsString>) -> Result<(), Failure> {
     let program = command.first().ok_or_else(|| Failure::usage("specify a command to run"))?;
-    let file = Contexts::path()?;
-    let name = session.context_name()?;
     let variables = build_variables(session).await?;
+    let library_variables = build_library_variables(session)?;
+    let saved = if session.uses_variables() { None } else { Some((Contexts::path()?, session.context_name()?)) };
 
     let error = runtime::child::become_program(&command, |command| {
-        command.envs(variables).env("CINNABAR_CONFIG", file).env("CINNABAR_CONTEXT", name);
-        // The command acts for the user, so a `cinnabar` that it runs needs the same proxy.
-        command.envs(session.global.proxy.iter().map(|proxy| ("CINNABAR_PROXY", proxy)));
+        command.envs(variables).envs(library_variables);
+        if let Some((file, name)) = saved {
+            command.env("CINNABAR_CONFIG", file).env("CINNABAR_CONTEXT", name);
+        }
         for key in CREDENTIAL_VARIABLES {
             command.env_remove(key);
         }
@@ -68,27 +69,54 @@ pub(super) async fn print(session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Another shell may be using a bundle with different CAs. The file name therefore includes a checksum, so an existing
+/// file's content never changes.
+fn write_bundle(context: &str, suffix: &str, pem: &str) -> Result<PathBuf, Failure> {
+    let name = format!("{}.{suffix}-{:016x}.pem", sanitize_file_name(context), checksum(pem));
+    write_public_file(&list_dirs()?, &name, pem)
+}
+
+/// Lists the settings of the client libraries. Their names begin with `CINNABAR_CONTEXT_`, which only the libraries read.
+/// The usual names would override the settings of any other context that a nested command names.
+fn build_library_variables(session: &Session) -> Result<Vec<(String, String)>, Failure> {
+    let context = session.context()?;
+    let ca_file = write_bundle(&session.context_name()?, "own-ca", &context.ca)?;
+    let settings = [
+        ("CONTROL", context.addresses().join(",")),
+        ("CA_FILE", ca_file.display().to_string()),
+        ("ACCOUNT", session.account()?),
+        ("TOKEN", context.token),
+        ("PROXY", context.proxy.unwrap_or_default()),
+    ];
+
+    let mut variables = Vec::new();
+    for (setting, value) in settings {
+        // A library prefers the usual name, and a nested command needs it if there is no saved context.
+        let usual = format!("CINNABAR_{setting}");
+        let needs_usual_name = match setting {
+            "TOKEN" => session.uses_variables(),
+            "PROXY" => session.global.proxy.is_some(),
+            _ => runtime::variable(&usual).is_some(),
+        };
+        if needs_usual_name {
+            variables.push((usual, value.clone()));
+        }
+        variables.push((format!("CINNABAR_CONTEXT_{setting}"), value));
+    }
+    Ok(variables)
+}
+
 async fn build_variables(session: &Session) -> Result<Vec<(&'static str, String)>, Failure> {
-    let contexts = session.contexts()?;
-    let (name, context) = contexts.choose(session.global.context.as_deref())?;
+    let name = &session.context_name()?;
+    let context = session.context()?;
     let account = find_account_id(session).await?;
     let control = session.find_live_address().await?;
     let base = format!("https://{control}{API_PATH}");
 
-    // Another shell may be using a bundle with different CAs. The file name therefore includes a checksum, so an
-    // existing file's content never changes.
-    let write_bundle = |suffix: &str, pem: &str| {
-        write_public_file(
-            &list_dirs()?,
-            &format!("{}.{suffix}-{:016x}.pem", sanitize_file_name(name), checksum(pem)),
-            pem,
-        )
-    };
-
     // Node.js adds its bundle to its built-in CAs. Other programs trust only their bundle, so it must include the
     // system's CAs.
-    let for_node = write_bundle("ca", &join_authorities(read_path_variable(NODE_CA_VARIABLE), &context.ca))?;
-    let for_all = write_bundle("all-ca", &join_authorities(find_authority_files(), &context.ca))?;
+    let for_node = write_bundle(name, "ca", &join_authorities(read_path_variable(NODE_CA_VARIABLE), &context.ca))?;
+    let for_all = write_bundle(name, "all-ca", &join_authorities(find_authority_files(), &context.ca))?;
 
     let mut variables = vec![
         ("CLOUDFLARE_API_BASE_URL", base.clone()),

@@ -21,7 +21,7 @@ const RETRIES_MAX: u32 = 13;
 
 /// Stores the token only after the cluster has accepted it. If anything fails, the context stays as it was.
 pub(super) async fn run(session: &Session, arguments: LoginArgs) -> Result<(), Failure> {
-    let name = session.context_name()?;
+    let name = session.saved_context_name()?;
     let given = read_given_token(session, &arguments, &name).await?;
     let is_oidc = given.is_none();
     let text = match given {
@@ -80,7 +80,7 @@ pub(super) async fn log_out(session: &Session, user: Option<String>) -> Result<(
         return Ok(());
     }
 
-    let name = session.context_name()?;
+    let name = session.saved_context_name()?;
     let token = session.context()?.token;
     if !token.is_empty()
         && let Err(error) = session.control()?.log_out(v1::LogOutRequest {}).await

@@ -40,7 +40,7 @@ async fn open_session(session: &Session, target: RemoteArgs) -> Result<Session, 
     if target.remote {
         let mut selected = Session::new(&session.global);
         selected.token_expires_in_ms = session.token_expires_in_ms.clone();
-        if let Ok((name, context)) = selected.contexts()?.choose(selected.global.context.as_deref()) {
+        if let (Ok(name), Ok(context)) = (selected.context_name(), selected.context()) {
             selected.out.say(&format!("context {name}, {}", context.control));
         }
         return Ok(selected);
