@@ -38,6 +38,7 @@ func main() {
 	nodes.InitialState(state)
 	secrets := pb.NewSecretsClient(must(grpc.Dial("cinnabar:///control.cinnabar.internal", grpc.WithResolvers(nodes),
 		grpc.WithDefaultServiceConfig(string(must(os.ReadFile("service-config.json")))),
+		grpc.WithDefaultCallOptions(grpc.MaxRetryRPCBufferSize(9<<20)),
 		grpc.WithTransportCredentials(must(credentials.NewClientTLSFromFile(os.Getenv("CA_FILE"), ""))),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}))))
 	token := "Bearer " + strings.TrimSpace(string(must(os.ReadFile(os.Getenv("TOKEN_FILE")))))

@@ -14,6 +14,7 @@ const { CONTROL = "", CA_FILE = "", TOKEN_FILE = "" } = process.env;
 const secrets = new Secrets(CONTROL.includes(",") ? `ipv4:${CONTROL}` : CONTROL, grpc.credentials.createSsl(readFileSync(CA_FILE)), {
     "grpc.service_config": readFileSync("service-config.json", "utf8"),
     "grpc.ssl_target_name_override": "control.cinnabar.internal",
+    "grpc.per_rpc_retry_buffer_size": 9 << 20,
     "grpc.keepalive_time_ms": 10_000,
     "grpc.keepalive_timeout_ms": 5000,
 });
@@ -31,3 +32,6 @@ for await (const line of createInterface({ input: process.stdin })) {
     const state = reply.rollout ? "staged" : "live";
     console.log(`version ${reply.secrets[1].version} is ${state} on ${reply.live.edges_live} of ${reply.live.edges_known} edges`);
 }
+
+// An unfinished TLS handshake with a frozen node would keep the process alive, even after `secrets.close()`.
+process.stdout.write("", () => process.exit());

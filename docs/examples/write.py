@@ -14,6 +14,7 @@ token = grpc.access_token_call_credentials(Path(os.environ["TOKEN_FILE"]).read_t
 options = [
     ("grpc.service_config", Path("service-config.json").read_text()),
     ("grpc.ssl_target_name_override", "control.cinnabar.internal"),
+    ("grpc.per_rpc_retry_buffer_size", 9 << 20),
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.http2.ping_timeout_ms", 5000),
 ]

@@ -186,6 +186,37 @@ async fn examples_keep_pairs_together_through_kills_and_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn examples_retry_a_large_write_and_exit_beside_a_frozen_node() {
+    let mut fleet = Fleet::start(3, 1).await;
+    fleet.cli.ok(&["account", "quota", "set", "--secrets", "1000", "--value-bytes", "65536"]).await;
+    let programs = prepare_project(&fleet).await;
+    let script = r#"sed 's/put=put,/put=put + [{"name": f"P{n}", "value": bytes(65536)} for n in range(63)],/' write.py >large-write.py
+        sed 's/}, put,/}, put: put.concat([...Array(63).keys()].map((n) => ({ name: "P" + n, value: Buffer.alloc(65536) }))),/' \
+            write.mjs >large-write.mjs
+        grep -q 65536 large-write.py && grep -q 65536 large-write.mjs && cp read.py large-read.py && cp read.mjs large-read.mjs"#;
+    run_script(&programs, 0, script).await;
+
+    let mut pairs = [
+        Pair::start(&fleet, &programs, "python", "python3 large-*.py").await,
+        Pair::start(&fleet, &programs, "node", "node large-*.mjs").await,
+    ];
+    write_during(&mut pairs, async {}).await;
+
+    // The writers take the nodes in turn, so one write of each meets this node.
+    let leader = fleet.leader().await;
+    fleet.freeze(&fleet.names(Role::Control).into_iter().find(|name| *name != leader).unwrap());
+    write_during(&mut pairs, async {}).await;
+    pairs.iter().for_each(Pair::check_logs);
+
+    run_script(
+        &programs,
+        0,
+        "echo a b | timeout 30 python3 write.py python && echo a b | timeout 30 node write.mjs node",
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn standard_grpc_services_and_error_details_work() {
     let edge = format!("\n[certificates]\nnames = ['{}.', 'edge.example']\n", CONTROL_SERVER_NAME.to_uppercase());
     let mut fleet = Fleet::start_with(1, 2, FleetOptions { edge, ..Default::default() }).await;
