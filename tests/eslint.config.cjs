@@ -7,7 +7,7 @@ module.exports = [
     { rules: { eqeqeq: "error", "no-var": "error", "prefer-const": "error", "no-eval": "error" } },
     { files: ["crates/control_plane/dashboard/**"], languageOptions: { globals: globals.browser } },
     { files: ["crates/edge/workers/**"], languageOptions: { globals: globals.serviceworker } },
-    { files: ["tests/**", "docs/examples/**"], languageOptions: { globals: globals.node } },
+    { files: ["clients/**", "tests/**", "docs/examples/**"], languageOptions: { globals: globals.node } },
     // These programs hand functions to the page, which run there.
     { files: ["tests/browser/**"], languageOptions: { globals: globals.browser } },
 ];

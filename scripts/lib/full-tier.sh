@@ -3,16 +3,17 @@
 
 # shellcheck disable=SC2034
 all_parts=(failover drills capacity procedures clients ecosystem rotator simulation upgrade keepers gateway kubernetes helm systemd laptop macos
-    tools)
+    tools libraries)
 
 # The heavy tests of each part. `drills` takes all others, so that no new test is left out.
 declare -A filters=(
     [failover]='test(/^cluster::(faults|network|full_disk|stalls|elections)::/)'
     [capacity]='test(/^cluster::(memory::|tables::|restore::heavy_large_cluster|rotation::heavy_rotation_and_reseal_are_invisible)/)'
     [procedures]='test(/^cluster::manual::/)'
-    [clients]='((binary(=clients) - test(/^keepers::/)) | (package(tests) & test(/^api::/)))'
+    [clients]='((binary(=clients) - test(/^(keepers|libraries)::/)) | (package(tests) & test(/^api::/)))'
     [ecosystem]='(binary(=clients) & test(/^(imports|vault|writers)::/))'
     [rotator]='(binary(=clients) & test(/^rotator::/))'
+    [libraries]='(binary(=clients) & test(/^libraries::/))'
     [simulation]='package(simulation)'
     [laptop]='test(/^process::client_only::/)'
     [upgrade]='test(/^cluster::rolling::/)'
@@ -160,6 +161,14 @@ part_laptop() {
         ln -sf "$(client_binary)" "$builds/client" && ln -sf "$(realpath "$CINNABAR_BINARY")" "$builds/full" &&
         CINNABAR_CLIENT_BINARY=$(client_binary) run_heavy "${filters[laptop]}" &&
         CINNABAR_BINARY=$builds/cinnabar run_nextest ci --test-threads 4 -E "package(tests) & test(/^($modules)::/)"
+}
+
+# The quick tier takes the Rust library from the workspace, because building its package takes minutes.
+part_libraries() {
+    local driver
+    driver=$(target_folder)/libraries/debug/driver
+    count scripts/system/install-libraries && CINNABAR_RUST_DRIVER=$driver run_heavy "${filters[libraries]}" &&
+        CINNABAR_RUST_DRIVER=$driver run_nextest ci --test-threads 2 -E "${filters[libraries]}"
 }
 
 part_macos() {

@@ -131,7 +131,7 @@ async fn curl_lookup_returns_value_or_error_status() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn examples_in_service_access_guide_work() {
+async fn example_in_service_access_guide_works() {
     let cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.create_defaults().await;
@@ -139,23 +139,9 @@ async fn examples_in_service_access_guide_work() {
 
     let socket = cluster.edge_config(1).listen.unix.path.display().to_string();
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/service-access.md")).unwrap();
-    for (language, program, then_print, printed) in [
-        ("python", "python3", "print(password)", "hunter2\n"),
-        ("js", "node", "", "7\n"),
-        ("sh", "sh", "echo \"$DB\"", "hunter2\n"),
-    ] {
-        let source = find_block(&page, language);
-        let source = format!("{}{then_print}\n", source.replace("/run/cinnabar/edge.sock", &socket));
-
-        let eval_flag = if program == "node" { "--eval" } else { "-c" };
-        let output = Command::new(program).arg(eval_flag).arg(&source).output().unwrap();
-        assert_eq!(
-            String::from_utf8_lossy(&output.stdout),
-            printed,
-            "{program}: {}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-    }
+    let script = find_block(&page, "sh").replace("/run/cinnabar/edge.sock", &socket) + "echo \"$DB\"";
+    let output = Command::new("sh").args(["-c", &script]).output().unwrap();
+    assert_eq!(output.stdout, b"hunter2\n", "{output:?}");
 }
 
 /// Emulates systemd's `LoadCredential=`: binds to an address that names the unit and credential, connects to the edge,

@@ -80,7 +80,7 @@ async fn terraform_replaces_a_bound_secret_in_one_apply() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn first_example_of_the_guide_creates_and_then_updates() {
+async fn cloudflare_example_of_the_guide_creates_and_then_updates() {
     let cluster = TestCluster::new(1).await;
     let guide = include_str!("../../../docs/guides/write-from-a-program.md");
     let program = cluster.fleet.dir().join("put.py");

@@ -526,7 +526,7 @@ impl Client {
         })
     }
 
-    fn count_servers(&self) -> usize {
+    pub(crate) fn count_servers(&self) -> usize {
         self.contact().routes(Routes::count_servers)
     }
 

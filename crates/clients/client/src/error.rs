@@ -62,6 +62,38 @@ pub struct ClientError {
     pub is_change: bool,
 }
 
+/// Why [`load`](crate::load) or [`write`](fn@crate::write) has failed. It never contains a value or a token.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum AppError {
+    /// An environment variable is missing or invalid.
+    #[error("{0}")]
+    Settings(String),
+    /// A call has failed. If its kind is [retryable](ErrorKind::retryable), a write may or may not have been applied.
+    #[error("{}: {}", .0.server, .0.error)]
+    Failed(Box<ClientError>),
+    /// The write was committed, and only the wait for it has failed.
+    #[error("the write was committed, but the wait has failed: {}: {}", error.server, error.error)]
+    Committed {
+        /// The position of the write.
+        position: types::Position,
+        /// Why the values are not live.
+        error: Box<ClientError>,
+    },
+}
+
+impl From<ClientError> for AppError {
+    fn from(error: ClientError) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+impl From<ConfigError> for AppError {
+    fn from(error: ConfigError) -> Self {
+        Self::Settings(types::with_causes(&error))
+    }
+}
+
 impl ClientError {
     /// Creates the error for a read-only call with one attempt.
     pub(crate) fn new(call: &'static str, server: &str, error: PublicError) -> Self {

@@ -1,0 +1,3 @@
+module cinnabar-client
+
+go 1.24

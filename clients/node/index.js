@@ -1,0 +1,3 @@
+export { load } from "./app.js";
+export { CinnabarError } from "./servers.js";
+export { write } from "./write.js";

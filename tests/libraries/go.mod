@@ -1,0 +1,7 @@
+module driver
+
+go 1.24
+
+require cinnabar-client v0.0.0
+
+replace cinnabar-client => ../../clients/go
