@@ -2,8 +2,9 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
+    env, fs,
     path::Path,
+    process::Command,
     sync::{Arc, Mutex},
 };
 
@@ -19,9 +20,12 @@ use crate::harness::{self, CLUSTER, CONTROL, TestCluster, anchor, batch, deliver
 const VALUES: u64 = 3600;
 const VALUE_BYTES: usize = 32 << 10;
 const VALUES_PER_SET: u64 = 24;
-/// The limit on the growth of resident memory: half of the values. It peaks at about 44 MiB in a fold, which has two
-/// databases open, each with sled's smallest possible cache.
-const GROWTH_KIB_MAX: u64 = 56 << 10;
+/// The limit on the growth of resident memory: less than half of the values. It peaks at about 31 MiB in a fold, which
+/// has two databases open, each with sled's smallest possible cache.
+const GROWTH_KIB_MAX: u64 = 48 << 10;
+/// The allocator keeps freed memory for a second, which adds up to 25 MiB, depending on the timing. It reads this
+/// variable only at the start of a process.
+const PURGE_DELAY_VARIABLE: &str = "MIMALLOC_PURGE_DELAY";
 
 /// Holds the newest state, as readers do.
 #[derive(Default)]
@@ -105,6 +109,15 @@ impl Buckets {
 
 #[test]
 fn large_values_keep_resident_memory_bounded() {
+    if env::var_os(PURGE_DELAY_VARIABLE).is_none() {
+        let mut again = Command::new(env::current_exe().unwrap());
+        again.args(["--exact", "memory::large_values_keep_resident_memory_bounded"]).env(PURGE_DELAY_VARIABLE, "0");
+        let output = again.output().unwrap();
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && printed.contains("1 passed"), "{printed}");
+        return;
+    }
+
     let dir = tempfile::tempdir().unwrap();
     let cluster = TestCluster::new();
     let (mut core, newest) = open(dir.path(), &cluster);
