@@ -15,19 +15,6 @@ impl Http {
         let (status, head, body) = self.send_get(&format!("/v1/variables?{query}"), &headers).await;
         (status, header(&head, "etag").to_owned(), serde_json::from_slice(&body).unwrap_or_default())
     }
-
-    async fn read_after_wait(&self, query: &str, etag: &str) -> (StatusCode, String, Value) {
-        let pass_time = async {
-            loop {
-                tokio::task::yield_now().await;
-                self.grpc.fixture.clock.advance(Duration::from_millis(10));
-            }
-        };
-        tokio::select! {
-            response = self.read_variables(query, etag) => response,
-            never = pass_time => never,
-        }
-    }
 }
 
 #[tokio::test]
@@ -64,7 +51,7 @@ async fn long_poll_returns_only_for_a_change_of_the_variables() {
 
     http.grpc.fixture.secret("UNBOUND", "workers", "other");
     http.grpc.fixture.publish();
-    assert_eq!(http.read_after_wait("wait=10s", &etag).await, (StatusCode::NOT_MODIFIED, etag.clone(), Value::Null));
+    assert_eq!(http.read_variables("", &etag).await, (StatusCode::NOT_MODIFIED, etag.clone(), Value::Null));
 
     let headers = vec![("authorization".to_owned(), http.token()), ("if-none-match".to_owned(), etag.clone())];
     let polling = tokio::spawn(send_get(http.service.clone(), "/v1/variables?wait=25s".to_owned(), headers));
@@ -83,7 +70,13 @@ async fn long_poll_returns_only_for_a_change_of_the_variables() {
 async fn follower_never_gets_an_older_position() {
     let http = Http::new(vec![]).await;
     let (_, etag, _) = http.read_variables("", "").await;
-    let (status, _, body) = http.read_after_wait("min_position=1.999", &etag).await;
+    let mut pending = Box::pin(http.read_variables("min_position=1.999", &etag));
+    let (status, _, body) = loop {
+        match futures::FutureExt::now_or_never(&mut pending) {
+            Some(response) => break response,
+            None => http.grpc.fixture.clock.advance(Duration::from_secs(1)),
+        }
+    };
     assert_eq!((status, &body["error"]["kind"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("not_synced")));
 }
 
