@@ -155,6 +155,13 @@ impl Scenario {
         fs::rename(file.with_extension("new"), file).unwrap();
     }
 
+    async fn read_all_as(&self, consumer: &str) {
+        self.replace_consumer_token(consumer).await;
+        let file = |name| self.programs.home().join(name).with_extension("token");
+        let token = fs::read(file(consumer)).unwrap();
+        Self::APPS.into_iter().for_each(|app| fs::write(file(app), &token).unwrap());
+    }
+
     async fn write_elsewhere(&self, app: &str, word: &str) {
         self.fleet.operator().client.write_secrets(build_pair(app, word)).await.unwrap();
     }
@@ -406,11 +413,7 @@ async fn variable_with_a_second_source_stays_in_a_running_program() {
     scenario.write_elsewhere("one", "first").await;
     scenario.run_cli("consumer bind plain --store one").await;
     scenario.run_cli("consumer bind plain --store two").await;
-    scenario.replace_consumer_token("plain").await;
-    for app in Scenario::APPS {
-        let home = scenario.programs.home();
-        fs::copy(home.join("plain.token"), home.join(app).with_extension("token")).unwrap();
-    }
+    scenario.read_all_as("plain").await;
     scenario.start_following().await;
 
     scenario.write_elsewhere("two", "second").await;
@@ -552,14 +555,15 @@ async fn writes_under_context_exec_work_beside_other_contexts() {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_no_reader_sees_half_of_a_write_in_10000_writes() {
     let mut scenario = Scenario::prepare(1, 1).await;
+    scenario.read_all_as("python").await;
     scenario.start_following().await;
 
     let client = scenario.fleet.operator().client;
-    let writes = (0..10_000).flat_map(|number| Scenario::APPS.map(|app| build_pair(app, &number.to_string())));
+    let writes = (0..10_000).map(|number| build_pair("python", &number.to_string()));
     let write = async |request| drop(client.write_secrets(request).await.unwrap());
     futures::stream::iter(writes).for_each_concurrent(4, write).await;
 
-    scenario.run("write last", "2").await;
+    scenario.write_elsewhere("python", "last").await;
     scenario.until_all_have("last").await;
     for driver in &scenario.drivers {
         assert!(driver.list("changed").len() >= 1000, "{} saw only {}", driver.app, driver.list("changed").len());
