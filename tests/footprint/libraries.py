@@ -130,7 +130,7 @@ def main() -> None:
         for count in SIZES:
             measure_start(cluster, vault, count)
 
-        os.environ["CINNABAR_CONTROL"] = cluster.read_setting("control", "api")
+        os.environ["CINNABAR_CONTROL"] = cluster.read_setting("control", "grpc")
         os.environ["CINNABAR_TOKEN_FILE"] = str(cluster.folder / "writer.token")
         measure_change(cluster)
 
