@@ -96,7 +96,7 @@ def measure_start(cluster: Cluster, vault: hvac.Client, count: int) -> None:
 
 
 def measure_change(cluster: Cluster) -> None:
-    supervised = [cluster.binary, "exec", "--on-change", "restart", "--", "sh", "-c", "date +%s%N; exec sleep 600"]
+    supervised = [cluster.binary, "exec", "worker/exec", "--on-change", "restart", "--", "sh", "-c", "date +%s%N; exec sleep 600"]
     samples: dict[str, list[float]] = {}
     with contextlib.ExitStack() as stack:
         readers = {}
