@@ -86,11 +86,21 @@ pub(crate) async fn commit_confirmed<T: Send, P: Into<PlannedCommand>>(
     needs_newest: fn(&T) -> bool,
     plan: impl Fn(&State, Principal, &T) -> Result<P, ApiError> + Send + Sync,
 ) -> Result<Written<T>, ApiError> {
-    match plan_and_propose(core, call, &find, needs_newest, plan).await {
-        // Another attempt may meet a state in which it is valid.
-        Err(error)
-            if matches!(error.kind, ErrorKind::NotFound | ErrorKind::AlreadyExists | ErrorKind::Precondition) =>
-        {
+    commit_translated(core, call, find, needs_newest, plan, |error| error).await
+}
+
+/// Like [`commit_confirmed`], but `translate` says what a rejection by `apply` means for the request. One that becomes
+/// retryable must be translated here, because the others are made final.
+pub(crate) async fn commit_translated<T: Send, P: Into<PlannedCommand>>(
+    core: &Core,
+    call: &Call,
+    find: impl Fn(&State, &Caller) -> Result<T, ApiError> + Send + Sync,
+    needs_newest: fn(&T) -> bool,
+    plan: impl Fn(&State, Principal, &T) -> Result<P, ApiError> + Send + Sync,
+    translate: impl Fn(ApiError) -> ApiError + Send + Sync,
+) -> Result<Written<T>, ApiError> {
+    match plan_and_propose(core, call, &find, needs_newest, plan, translate).await {
+        Err(error) if needs_abandoning(&error) => {
             if abandon(core, call).await? {
                 return Err(error);
             }
@@ -98,6 +108,12 @@ pub(crate) async fn commit_confirmed<T: Send, P: Into<PlannedCommand>>(
         }
         result => result,
     }
+}
+
+/// Whether the client will give up, although another attempt may meet a state in which the request is valid.
+fn needs_abandoning(error: &ApiError) -> bool {
+    matches!(error.kind, ErrorKind::NotFound | ErrorKind::AlreadyExists | ErrorKind::Precondition)
+        && error.retry_after.is_none()
 }
 
 /// Makes a rejection final, unless `apply` has stored it. Returns false if another attempt has been decided meanwhile.
@@ -143,6 +159,7 @@ async fn plan_and_propose<T: Send, P: Into<PlannedCommand>>(
     find: &(impl Fn(&State, &Caller) -> Result<T, ApiError> + Send + Sync),
     needs_newest: fn(&T) -> bool,
     plan: impl Fn(&State, Principal, &T) -> Result<P, ApiError> + Send + Sync,
+    translate: impl Fn(ApiError) -> ApiError + Send + Sync,
 ) -> Result<Written<T>, ApiError> {
     let mut freshness = Freshness::LocalFirst;
     let retry_of = call.retried_request_id();
@@ -170,7 +187,7 @@ async fn plan_and_propose<T: Send, P: Into<PlannedCommand>>(
         drop(state);
 
         // Step 4: propose.
-        match core.propose(call, principal, planned).await {
+        match core.propose(call, principal, planned).await.map_err(&translate) {
             Ok(reply) => return Ok((Some(target), reply)),
             // The plan is outdated (invariant 3).
             Err(error) if error.kind == ErrorKind::Reseal => freshness = Freshness::Newest,

@@ -147,6 +147,35 @@ async fn concurrent_puts_of_a_new_name_all_succeed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn put_without_a_condition_is_never_rejected_beside_deletions() {
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    let client = &node.operator();
+    with_store(client).await;
+
+    let put = async |writer: u32| {
+        for round in 0..40 {
+            let request_id = format!("{writer:016}{round:016}");
+            let request =
+                v1::WriteSecretsRequest { request_id, ..write(&[("KEY", &format!("{writer}.{round}"))], &[]) };
+            while let Err(error) = client.write_secrets(request.clone()).await {
+                assert!(error.kind().retryable(), "{:?}", error.error);
+            }
+        }
+    };
+    let delete = async |_| {
+        loop {
+            _ = client.write_secrets(write(&[], &["KEY"])).await;
+        }
+    };
+    tokio::select! {
+        _ = futures::future::join_all((1..=6).map(put)) => {}
+        _ = futures::future::join_all((0..6).map(delete)) => {}
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn plan_stages_updates_but_not_creations_and_excludes_deletions() {
     let fixture = Fixture::new();
     let node = fixture.start().await;

@@ -33,7 +33,7 @@ use crate::{
     operations::{
         operation::{KeyUse, Need, Operation},
         receipts::EdgeCounter,
-        write::commit_confirmed,
+        write::commit_translated,
     },
     request::{call::Call, caller::Caller, resolve::ResolvedStore},
 };
@@ -82,8 +82,11 @@ impl Request {
             let (secrets, more) = List::fit_names(&[name]);
             return all_taken.unwrap_or_else(|| from_rejection(Reason::ConditionFailed { secrets, more }.into()));
         }
+        error
+    }
 
-        // Other writes have deleted the secret each time its name was resolved.
+    /// If another write has deleted a secret since its name was resolved, the name must be resolved again.
+    fn translate_deletion(&self, error: ApiError) -> ApiError {
         if error.reason == "no_secret" && self.entries().all(|(address, _)| matches!(address, Address::Name(_))) {
             return from_rejection(Reason::NamesChangedMeanwhile.into());
         }
@@ -115,7 +118,8 @@ impl Request {
                 || resolved.is_bound
                 || resolved.updates.iter().any(|update| update.found.is_json_object)
         };
-        let (resolved, reply) = commit_confirmed(core, call, find, needs_newest, plan).await?;
+        let translate = |error| self.translate_deletion(error);
+        let (resolved, reply) = commit_translated(core, call, find, needs_newest, plan, translate).await?;
         drop(turn);
 
         let mut response = self.build_response(core, call, resolved.as_ref(), &reply)?;
