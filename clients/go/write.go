@@ -66,6 +66,8 @@ type Change struct {
 	App    string
 	Put    []Put
 	Delete []string
+	// With Now, the write skips the app's default rollout plan.
+	Now bool
 	// With NoWait, Apply returns as soon as the write is committed.
 	NoWait bool
 }
@@ -114,7 +116,11 @@ func Apply(ctx context.Context, change Change) (*Written, error) {
 	_, _ = rand.Read(id)
 
 	var reply writeReply
-	request := map[string]any{"store": store, "put": append([]Put{}, change.Put...), "delete": deletions, "request_id": hex.EncodeToString(id)}
+	puts := append([]Put{}, change.Put...)
+	request := map[string]any{"store": store, "put": puts, "delete": deletions, "request_id": hex.EncodeToString(id)}
+	if change.Now {
+		request["plan"] = struct{}{}
+	}
 	if err := call(ctx, "/v1/write", request, &reply); err != nil {
 		if err.unsent {
 			err.Message = "the write was not sent: " + err.Message
@@ -193,10 +199,12 @@ func call(ctx context.Context, path string, message map[string]any, reply any) *
 			return err
 		}
 		if token == "" {
-			return &Error{Message: "set CINNABAR_TOKEN_FILE or CINNABAR_TOKEN, or run this under `cinnabar context exec`", Kind: "unauthenticated"}
+			message := "set CINNABAR_TOKEN_FILE or CINNABAR_TOKEN, or run this under `cinnabar context exec`"
+			return &Error{Message: message, Kind: "unauthenticated"}
 		}
 		if token == withheld {
-			return &Error{Message: "a parent process has withheld CINNABAR_TOKEN: set CINNABAR_TOKEN_FILE instead", Kind: "unauthenticated"}
+			message := "a parent process has withheld CINNABAR_TOKEN: set CINNABAR_TOKEN_FILE instead"
+			return &Error{Message: message, Kind: "unauthenticated"}
 		}
 		header := http.Header{"Authorization": {"Bearer " + token}, "Content-Type": {"application/json"}}
 		_, err = nodes.send(ctx, request{path, header, body, responseTimeout}, reply)

@@ -49,6 +49,8 @@ export interface Put {
 
 export interface WriteOptions {
     delete?: string[];
+    /** If true, the write skips the app's default rollout plan. */
+    now?: boolean;
     /** If false, the call returns as soon as the write is committed. */
     wait?: boolean;
     /** Limits the whole call. Without it, the call waits for a rollout as long as that runs, and for anything else up to a minute. */

@@ -26,10 +26,10 @@ function takeToken() {
 takeToken();
 
 /** @type {typeof import("./index.d.ts").write} */
-export async function write(app, values, { delete: names = [], wait = true, timeoutMs, log = warn } = {}) {
+export async function write(app, values, { delete: names = [], now = false, wait = true, timeoutMs, log = warn } = {}) {
     const store = { account: readSetting("CINNABAR_ACCOUNT"), store: app };
     const put = (values instanceof Map ? [...values] : Object.entries(values)).map(([name, value]) => encodePut(name, value));
-    const request = { store, put, delete: names.map((name) => ({ name })), request_id: randomUUID() };
+    const request = { store, put, delete: names.map((name) => ({ name })), plan: now ? {} : undefined, request_id: randomUUID() };
     const deadline = performance.now() + (timeoutMs ?? PATIENCE_MS);
 
     const reply = await call("/v1/write", request, deadline).catch((error) => {
@@ -46,8 +46,8 @@ export async function write(app, values, { delete: names = [], wait = true, time
     const live = await Promise.resolve(waiting).catch((error) => {
         throw Object.assign(new CinnabarError(`the write was committed, but the wait has failed: ${error.message}`, error), { position });
     });
-    const etags = Object.fromEntries(secrets.map((/** @type {Record<string, string>} */ { id, name, etag }) => [name, live.etags?.[id] ?? etag]));
-    return { position, etags, staged: Boolean(rollout) && !wait, warnings };
+    const findEtag = (/** @type {Record<string, string>} */ { id, name, etag }) => [name, live.etags?.[id] ?? etag];
+    return { position, etags: Object.fromEntries(secrets.map(findEtag)), staged: Boolean(rollout) && !wait, warnings };
 }
 
 /** @param {string} name @param {string | Uint8Array | import("./index.d.ts").Put} given */

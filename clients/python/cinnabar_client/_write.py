@@ -57,9 +57,15 @@ _take_token()
 
 
 def write(
-    app: str, values: Mapping[str, str | bytes | Put], *, delete: Iterable[str] = (), wait: bool = True, timeout: float | None = None
+    app: str,
+    values: Mapping[str, str | bytes | Put],
+    *,
+    delete: Iterable[str] = (),
+    now: bool = False,
+    wait: bool = True,
+    timeout: float | None = None,
 ) -> Written:
-    """Sets and deletes secrets of an app: all of them, or none.
+    """Sets and deletes secrets of an app: all of them, or none. With `now`, the write skips the app's default rollout plan.
 
     With `wait`, it returns once the values are promoted and live on every edge. It waits for a rollout as long as that runs, and for
     anything else up to a minute. `timeout` limits the whole call instead.
@@ -69,6 +75,7 @@ def write(
         "store": store,
         "put": [_encode_put(name, value) for name, value in values.items()],
         "delete": [{"name": name} for name in ([delete] if isinstance(delete, str) else delete)],
+        "plan": {} if now else None,
         "request_id": os.urandom(16).hex(),
     }
     deadline = time.monotonic() + (PATIENCE_SECONDS if timeout is None else timeout)

@@ -16,12 +16,15 @@ within python3 -c '
 import cinnabar_client as c
 app = c.load()
 etag = c.write("python", {"DB_USER": "one"}).etags["DB_USER"]
-c.write("python", {"DB_USER": {"value": "two", "etag": etag}})'
+c.write("python", {"DB_USER": {"value": "two", "etag": etag}})
+c.write("python", {"DB_USER": "now"}, delete=["DB_PASSWORD"], now=True)'
 within node --input-type=module -e '
 import { load, write } from "cinnabar-client";
 (await load()).onChange(() => {});
 const { etags } = await write("python", new Map([["DB_USER", "three"]]));
-await write("python", { DB_USER: { value: "four", etag: etags.DB_USER } });'
+await write("python", { DB_USER: { value: "four", etag: etags.DB_USER } });
+await write("python", { DB_PASSWORD: "new" });
+await write("python", { DB_USER: "now" }, { delete: ["DB_PASSWORD"], now: true });'
 
 within python3 -c '
 import cinnabar_client, subprocess
