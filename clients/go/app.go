@@ -14,6 +14,7 @@ import (
 	"crypto/rand"
 	"encoding/base64"
 	"fmt"
+	"hash/crc32"
 	"iter"
 	"log/slog"
 	"maps"
@@ -32,6 +33,8 @@ const (
 	defaultSocket = "/run/cinnabar/edge.sock"
 	loadTimeout   = 10 * time.Second
 )
+
+var loads atomic.Uint32
 
 // Values holds an app's variables at one moment. They never change, and printing them shows only their names.
 type Values struct {
@@ -89,6 +92,8 @@ type App struct {
 	stop           context.CancelFunc
 	loaded         Values
 	values         atomic.Pointer[Values]
+	// The edge recognises a crash loop by this number, which is the same for each start.
+	program uint32
 
 	// Held while callbacks run.
 	turn        sync.Mutex
@@ -139,6 +144,7 @@ func LoadApp(ctx context.Context, name string) (*App, error) {
 func prepare(name string) (*App, *Error) {
 	host, _ := os.Hostname()
 	app := &App{path: "/v1", instance: url.PathEscape(host) + "#" + strings.ToLower(rand.Text()[:6])}
+	app.program = crc32.ChecksumIEEE(fmt.Append(nil, os.Args, loads.Add(1)))
 	if account := readSetting("CINNABAR_ACCOUNT"); account != "" {
 		app.path += "/accounts/" + url.PathEscape(account)
 	}
@@ -150,7 +156,8 @@ func prepare(name string) (*App, *Error) {
 	}
 
 	edge := cmp.Or(os.Getenv("CINNABAR_EDGE"), defaultSocket)
-	app.edges = &servers{addresses: []string{edge}, isLocal: strings.Contains(edge, "/") && !strings.Contains(edge, "://"), rejection: anotherServer}
+	isLocal := strings.Contains(edge, "/") && !strings.Contains(edge, "://")
+	app.edges = &servers{addresses: []string{edge}, isLocal: isLocal, rejection: anotherServer}
 	var err *Error
 	if !app.edges.isLocal {
 		app.edges.addresses, err = parseAddresses("CINNABAR_EDGE", "https://")
@@ -224,6 +231,7 @@ func (a *App) ask(ctx context.Context, query url.Values, received string, timeou
 	if received != "" {
 		header.Set("If-None-Match", received)
 	}
+	query.Set("program", fmt.Sprint(a.program))
 	return a.edges.send(ctx, request{a.path + "/variables?" + query.Encode(), header, nil, timeout}, reply)
 }
 

@@ -98,7 +98,7 @@ func readToken(variable, text string) (string, *Error) {
 
 	token := strings.TrimSpace(strings.TrimPrefix(text, "\ufeff"))
 	if !tokenForm.MatchString(token) {
-		return "", invalid("%s does not give a token: it is empty, or has other characters too", variable)
+		return "", invalid("%s must give a token and nothing else, in ASCII or UTF-8", variable)
 	}
 	return token, nil
 }

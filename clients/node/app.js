@@ -3,6 +3,8 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
 import { hostname } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
+import { isMainThread } from "node:worker_threads";
+import { crc32 } from "node:zlib";
 import { CinnabarError, RESPONSE_MS, ServerError, Servers, choosePause, parseAddresses, readSetting, readToken, warn } from "./servers.js";
 
 const DEFAULT_SOCKET = "/run/cinnabar/edge.sock";
@@ -64,12 +66,15 @@ class Values {
 
 /** @type {AsyncLocalStorage<Values>} */
 const inCallback = new AsyncLocalStorage();
+let loads = 0;
 
 /** Finds the edges, and builds the requests for one instance of an app. */
 class Edges {
     #path;
     #isRemote;
     #instance = `${encodeURI(hostname())}#${randomBytes(3).toString("hex")}`;
+    /** The edge recognises a crash loop by this number, which is the same for each start. */
+    #program = crc32(JSON.stringify([process.argv, isMainThread, loads++]));
 
     /** @param {string} [app] */
     constructor(app) {
@@ -93,7 +98,8 @@ class Edges {
         }
 
         const headers = { ...more, "cinnabar-reader": "requests", "cinnabar-instance": this.#instance };
-        return { path: `${this.#path}?${new URLSearchParams(query)}`, headers: token ? { ...headers, authorization: `Bearer ${token}` } : headers };
+        const path = `${this.#path}?program=${this.#program}&${new URLSearchParams(query)}`;
+        return { path, headers: token ? { ...headers, authorization: `Bearer ${token}` } : headers };
     }
 }
 
@@ -135,8 +141,8 @@ class Follower {
             await callback(values);
         } catch (error) {
             const query = { using: "", failure: "a callback threw at the start" };
-            const report = async () => headers && this.#edges.servers.send({ ...this.#edges.prepare(query, headers), timeoutMs: RESPONSE_MS });
-            await report().catch((unsent) => this.#log(`cannot report the failure: ${unsent.message}`));
+            const report = async () => this.#edges.servers.send({ ...this.#edges.prepare(query, headers), timeoutMs: RESPONSE_MS });
+            if (headers) await report().catch((unsent) => this.#log(`cannot report the failure: ${unsent.message}`));
             throw error;
         }
         this.subscribe(callback, values);

@@ -66,7 +66,7 @@ export function readToken(variable, text) {
 
     const source = path ? `${variable}_FILE` : variable;
     const token = (path ? readFileIn(source) : (text ?? "")).trim();
-    if (!/^[!-~]+$/.test(token)) throw new CinnabarError(`${source} does not give a token: it is empty, or has other characters too`);
+    if (!/^[!-~]+$/.test(token)) throw new CinnabarError(`${source} must give a token and nothing else, in ASCII or UTF-8`);
     return token;
 }
 

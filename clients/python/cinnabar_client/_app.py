@@ -1,10 +1,13 @@
 """Keeps a copy of an app's variables up to date, with a long poll to an edge."""
 
 import base64
+import binascii
 import inspect
+import itertools
 import logging
 import os
 import socket
+import sys
 import threading
 import time
 import traceback
@@ -70,6 +73,7 @@ class _Subscriber:
 
 _in_callback: ContextVar[Values | None] = ContextVar("cinnabar_client", default=None)
 _followers: set["_Follower"] = set()
+_loads = itertools.count()
 
 
 class _Follower:
@@ -77,6 +81,8 @@ class _Follower:
         account = read_setting("CINNABAR_ACCOUNT")
         self._path = "/v1" + (f"/accounts/{quote(account)}" if account else "")
         self._path += (f"/consumers/{quote(app if '/' in app else f'worker/{app}')}" if app else "") + "/variables"
+        # The edge recognises a crash loop by this number, which is the same for each start.
+        self._program = binascii.crc32(ascii((sys.orig_argv, next(_loads))).encode())
         self._reset()
 
         deadline = time.monotonic() + timeout
@@ -107,6 +113,8 @@ class _Follower:
     def restart_after_fork(self) -> None:
         if self.pid != os.getpid() and self in _followers:
             self._servers.close()
+            # A child may be a short task, so its exit says nothing about the values.
+            self._program = 0
             self._reset()
             self._start()
 
@@ -126,7 +134,7 @@ class _Follower:
         headers = {**headers, "Cinnabar-Reader": "requests", "Cinnabar-Instance": self._instance}
         if token:
             headers["Authorization"] = f"Bearer {token}"
-        return self._servers.send(f"{self._path}?{urlencode(query)}", headers, None, seconds, ServerError)
+        return self._servers.send(f"{self._path}?program={self._program}&{urlencode(query)}", headers, None, seconds, ServerError)
 
     def _follow(self) -> None:
         self._catch_up()

@@ -73,7 +73,7 @@ def read_token(variable: str, text: str) -> str:
         return ""
 
     if not re.fullmatch(r"[!-~]+", text.strip()):
-        raise Error(f"{variable} does not give a token: it is empty, or has other characters too")
+        raise Error(f"{variable} must give a token and nothing else, in ASCII or UTF-8")
     return text.strip()
 
 

@@ -24,6 +24,8 @@ use std::{
 };
 
 use futures::StreamExt;
+use runtime::RealClock;
+use seams::Clock;
 use tests::{
     clients::{Programs, installed},
     process::{Fleet, Role, build_write, new_value, until, until_within},
@@ -167,14 +169,19 @@ impl Scenario {
     }
 
     fn start(&mut self) {
+        self.drivers.clear();
         let rust = std::env::var("CINNABAR_RUST_DRIVER").map(PathBuf::from);
         let rust = rust.unwrap_or_else(|_| tests::process::profile_dir().join("examples/driver"));
         let commands = ["python3 driver.py", "node driver.mjs", "./go-driver", rust.to_str().unwrap()];
 
-        self.drivers.clear();
         for (app, command) in Self::APPS.into_iter().zip(commands) {
             let home = self.programs.home().to_owned();
-            let create = |extension| File::create(home.join(app).with_extension(extension)).unwrap();
+            // An earlier driver may still write to the old file.
+            let create = |extension| {
+                let path = home.join(app).with_extension(extension);
+                let _ = fs::remove_file(&path);
+                File::create(path).unwrap()
+            };
             let mut shell = self.programs.command(Path::new("sh"));
             shell
                 .args(["-c", &format!("exec {command} {app}")])
@@ -213,6 +220,14 @@ impl Scenario {
 
     async fn until_all_have(&self, word: &str) {
         self.until_all_print("out", &format!("\nseen user-{word} password-{word}\n")).await;
+    }
+
+    async fn until_held(&self, secret: &str, count: usize) {
+        until(&format!("{count} holders of {secret}"), async || {
+            let usage = self.fleet.cli.ok(&["secret", "usage", secret, "--holders"]).await.stdout;
+            (usage.lines().filter(|line| line.starts_with("v1")).count() == count).then_some(()).ok_or(usage)
+        })
+        .await;
     }
 
     async fn assert_version(&self, version: u64) {
@@ -404,6 +419,52 @@ async fn failing_start_rolls_back_a_rollout() {
     scenario.finish().await;
 }
 
+/// The drivers are killed, so no library can report the failure.
+async fn crash_beside_healthy_processes(mut scenario: Scenario) {
+    const SOAK: Duration = Duration::from_secs(15);
+    scenario.start();
+    scenario.run("load", "user-first").await;
+    for app in Scenario::APPS {
+        scenario.until_held(&format!("{app}/DB_USER"), 1).await;
+    }
+
+    // Only a program that has run for the soak time counts as a service. The pause leaves time for the crashes.
+    RealClock::new().sleep(SOAK).await;
+    for app in Scenario::APPS {
+        scenario.run_cli(&format!("rollout default {app} --stages 100% --soak {}s", SOAK.as_secs())).await;
+    }
+    for driver in &scenario.drivers {
+        scenario.write_elsewhere(driver.app, "fatal").await;
+        driver.until_contains("out", "seen user-fatal").await;
+        scenario.run_cli(&format!("rollout pause {}/DB_USER", driver.app)).await;
+    }
+
+    let _healthy = std::mem::take(&mut scenario.drivers);
+    until("all rollouts to fail", async || {
+        scenario.start();
+        scenario.run("load", "user-").await;
+        scenario.drivers.clear();
+        let listed = scenario.run_cli("rollout list").await.to_string();
+        (listed.matches("exited early").count() >= Scenario::APPS.len()).then_some(()).ok_or(listed)
+    })
+    .await;
+    for app in Scenario::APPS {
+        assert_eq!(scenario.run_cli(&format!("rollout show {app}/DB_USER")).await["state"], "failed");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn crash_loop_rolls_back_a_rollout_over_tls() {
+    crash_beside_healthy_processes(Scenario::prepare(1, 1).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn crash_loop_rolls_back_a_rollout_on_the_socket() {
+    let mut scenario = Scenario::prepare(1, 1).await;
+    scenario.set("CINNABAR_EDGE", &scenario.fleet.socket("edge-1").display().to_string());
+    crash_beside_healthy_processes(scenario).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn variable_with_a_second_source_stays_in_a_running_program() {
     let mut scenario = Scenario::prepare(1, 1).await;
@@ -419,6 +480,12 @@ async fn variable_with_a_second_source_stays_in_a_running_program() {
     scenario.write_elsewhere("two", "second").await;
     scenario.until_all_print("log", "DB_USER is not passed").await;
     scenario.run("size DB_USER", "10").await;
+
+    // A later report shows that the edge has handled the one before it.
+    let store = v1::StoreRef { account: Fleet::ACCOUNT.into(), store: "one".into() };
+    scenario.fleet.operator().client.write_secrets(build_write(store, [new_value("LATER", b"x")])).await.unwrap();
+    scenario.until_held("one/LATER", 4).await;
+    scenario.until_held("one/DB_USER", 4).await;
     scenario.finish().await;
 }
 

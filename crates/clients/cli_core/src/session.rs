@@ -97,8 +97,8 @@ impl Session {
         self.global.context.is_none() && variable_context::is_set()
     }
 
-    /// Returns the context that `--context` names, or that of the variables, or the current one. `--proxy` overrides its
-    /// proxy.
+    /// Returns the context that `--context` names, or that of the variables, or the current one.
+    /// `--proxy` overrides its proxy.
     pub fn context(&self) -> Result<Context, Failure> {
         let context = match self.uses_variables() {
             true => variable_context::read(self.global.timeout)?,

@@ -4,11 +4,12 @@ use std::{
     any::type_name,
     collections::BTreeMap,
     fmt,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     panic::Location,
     pin::Pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -46,6 +47,7 @@ struct Subscriber {
 
 struct Follower {
     client: Client,
+    /// With the start of the query.
     path: String,
     loaded: Arc<Variables>,
     values: RwLock<Arc<Variables>>,
@@ -80,6 +82,13 @@ pub async fn load_app(name: &str) -> Result<App, AppError> {
     App::start(format!("/consumers/{}", escape(&consumer))).await
 }
 
+/// The edge recognises a crash loop by this number, which is the same for each start.
+fn identify_program() -> u64 {
+    static LOADS: AtomicU64 = AtomicU64::new(0);
+    let start = (Vec::from_iter(std::env::args_os()), LOADS.fetch_add(1, Ordering::Relaxed));
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(start)
+}
+
 fn escape(text: &str) -> String {
     form_urlencoded::byte_serialize(text.as_bytes()).collect()
 }
@@ -87,12 +96,12 @@ fn escape(text: &str) -> String {
 impl App {
     async fn start(consumer: String) -> Result<Self, AppError> {
         let account = read_variable("CINNABAR_ACCOUNT").map(|account| format!("/accounts/{}", escape(&account)));
-        let path = format!("/v1{}{consumer}/variables", account.unwrap_or_default());
+        let path = format!("/v1{}{consumer}/variables?program={}", account.unwrap_or_default(), identify_program());
         let host = rustix::system::uname().nodename().to_bytes().escape_ascii().to_string();
         let instance = format!("{host}#{}", types::to_hex(&retry::random::<3>().unwrap_or_default()));
         let client = Client::new(configure_edges()?.reader(ReaderKind::Requests, instance))?;
 
-        let Polled { position, variables } = ask_each_edge(&client, &format!("{path}?using=")).await?;
+        let Polled { position, variables } = ask_each_edge(&client, &format!("{path}&using=")).await?;
         let loaded = Arc::new(variables.ok_or_else(|| AppError::Settings("the edge sent no variables".to_owned()))?);
         warn_of_skipped(&loaded, &BTreeMap::new());
 
@@ -182,7 +191,7 @@ impl App {
         });
     }
 
-    /// Stops following changes.
+    /// Stops following changes, even with callbacks. A process need not call this before it exits.
     pub fn close(self) {
         self.task.abort();
     }
@@ -221,7 +230,7 @@ impl Follower {
 
     async fn reject_candidates(&self, values: &Variables) -> Result<(), AppError> {
         if !values.candidates.is_empty() {
-            let target = format!("{}?using=&failure={}", self.path, escape("a callback failed at the start"));
+            let target = format!("{}&using=&failure={}", self.path, escape("a callback failed at the start"));
             self.client.with_consumer_token()?.poll_variables(&target, Some(&values.etag)).await?;
         }
         Ok(())
@@ -239,7 +248,7 @@ impl Follower {
             let wait = if failures == 0 { "10s" } else { "0s" };
             let using = escape(&self.current().etag);
             let target =
-                format!("{path}?using={using}&min_position={position}&wait={wait}{}", failure.unwrap_or_default());
+                format!("{path}&using={using}&min_position={position}&wait={wait}{}", failure.unwrap_or_default());
 
             let asking = async { Ok(client.with_consumer_token()?.poll_variables(&target, Some(&received)).await?) };
             let polled = match asking.await {

@@ -27,8 +27,9 @@ fn resolve_path(path: &str) -> PathBuf {
 /// The error leaves out the path, because the variable may hold a token by mistake.
 fn read_file_in(variable: &str) -> std::io::Result<String> {
     let text = fs::read_to_string(resolve_path(&read_variable(variable).unwrap_or_default()));
-    let explain =
-        |error: std::io::Error| std::io::Error::other(format!("set {variable} to a readable file ({})", error.kind()));
+    let explain = |error: std::io::Error| {
+        std::io::Error::other(format!("set {variable} to a readable file in ASCII or UTF-8 ({})", error.kind()))
+    };
     Ok(text.map_err(explain)?.trim_start_matches('\u{feff}').to_owned())
 }
 

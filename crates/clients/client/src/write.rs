@@ -62,8 +62,10 @@ impl Client {
                 Err(error) => error,
             };
 
-            let may_pass = error.error.reason == reason::COMMITTED_NOT_LIVE || error.kind().retryable();
-            if error.error.reason == reason::ROLLOUT_RUNNING || request.rollout.is_some() && error.kind().retryable() {
+            let is_outage = error.kind().retryable();
+            let may_pass = error.error.reason == reason::COMMITTED_NOT_LIVE || is_outage;
+            // A rollout outlasts an outage of the control plane.
+            if error.error.reason == reason::ROLLOUT_RUNNING || request.rollout.is_some() && is_outage {
                 deadline = Instant::now() + PATIENCE;
             } else if !may_pass || Instant::now() >= deadline {
                 return Err(error);

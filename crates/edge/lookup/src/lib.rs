@@ -52,7 +52,7 @@ mod watch_all;
 
 pub use access::{
     Access, AccessEvent, AccessOutcome, Accesses, Origin, Reader, SecretReader, ServedValue, UnreportedReads,
-    holders::Holders,
+    holders::{Holders, OpenConnection},
 };
 pub use age::{Age, Checkpoint};
 pub use caller::{Authenticator, Caller, ProvenPeer, is_same_consumer};

@@ -111,12 +111,14 @@ impl Lookup {
         let report = UseReport {
             tags,
             values,
+            kept: BTreeSet::new(),
             is_partial: report.partial,
             only_adds: false,
             is_following: report.following,
             problem: if report.restart_blocked { v1::ReaderProblem::RestartBlocked } else { report.problem() },
             variables_left_out: report.variables_left_out,
             program: report.program,
+            connection: None,
         };
         serving.table.queue_report(caller.describe(serving, Some(&view.state)), report);
         Ok(v1::ReportUseReply { has_candidate })

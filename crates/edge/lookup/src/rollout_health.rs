@@ -197,6 +197,15 @@ impl RolloutObservations {
         }
     }
 
+    fn list_uses(&self, soak: Duration) -> BTreeMap<ConsumerRef, BTreeMap<SecretId, CandidateUse>> {
+        let mut uses = self.uses.clone();
+        for (consumer, secret, until) in self.early_exits.list_open(soak) {
+            let usage = uses.entry(consumer.clone()).or_default().entry(secret).or_default();
+            usage.in_doubt_until = usage.in_doubt_until.max(Some(until));
+        }
+        uses
+    }
+
     /// Judges a rollout that began at feature level 8, where any read counts as evidence that the candidate works.
     /// Returns `None` while there is no outcome yet.
     fn judge_by_reads(&self, soak: Duration, now: Duration) -> Option<HealthOutcome> {
@@ -286,7 +295,7 @@ impl Serving {
             }
 
             if needs_evidence {
-                to_gather.push((rollout, secrets, observed.uses.clone(), stage, has_soaked));
+                to_gather.push((rollout, secrets, observed.list_uses(soak), stage, has_soaked));
             }
         }
 

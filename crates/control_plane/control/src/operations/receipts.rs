@@ -76,7 +76,7 @@ async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) ->
 struct Promotion {
     /// A position at which the rollout's values are current.
     position: Position,
-    /// By secret id.
+    /// The id and the etag of each secret that a rollout has promoted.
     etags: Vec<(String, String)>,
 }
 

@@ -119,7 +119,8 @@ fn needs_abandoning(error: &ApiError) -> bool {
 /// Makes a rejection final, unless `apply` has stored it. Returns false if another attempt has been decided meanwhile.
 fn abandon<'a>(core: &'a Core, call: &'a Call) -> BoxFuture<'a, Result<bool, ApiError>> {
     Box::pin(async move {
-        let Some(sent) = call.sent.as_ref().filter(|_| !call.first_try) else { return Ok(true) };
+        // The first try of a REST request has no other attempt.
+        let (Some(sent), false) = (&call.sent, call.first_try) else { return Ok(true) };
         let body = CommandBody::AbandonRequest;
         let state = core.consensus.local_state();
         let level = state.feature_level()?;

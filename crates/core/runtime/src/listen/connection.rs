@@ -4,7 +4,7 @@ use std::{
     io,
     net::SocketAddr,
     pin::Pin,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, Weak},
     task::{Context, Poll},
     time::Duration,
 };
@@ -86,6 +86,11 @@ impl Peer {
     /// Whether a call on this connection has succeeded, which protects it from being evicted as unauthenticated.
     pub fn keeps_slot(&self) -> bool {
         self.0.slot.is_kept()
+    }
+
+    /// Returns a reference that lives until the connection is closed, and its calls have ended.
+    pub fn observe(&self) -> Weak<dyn Send + Sync> {
+        Arc::<PeerInner>::downgrade(&self.0)
     }
 
     /// The time since the connection was accepted.

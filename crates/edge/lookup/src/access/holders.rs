@@ -8,12 +8,13 @@
 //! | an exited process, or a remote address | uncertain | the version is destroyed |
 //!
 //! Exited processes are merged into one holder per credential. A gateway, a Worker or a program with a client
-//! library is removed from the list when it exits. A supervisor reports its own exit.
+//! library is removed from the list when it exits. A supervisor reports its own exit. A remote program with a library
+//! only becomes uncertain when its connection closes, because it may still run.
 
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -34,6 +35,8 @@ const HOLDINGS_MAX: usize = 100_000;
 /// pods. Above this limit, the least recently seen are merged into one holder per credential.
 const UNCERTAIN_MAX: usize = 1000;
 const REPORT_VALID_FOR: Duration = Duration::from_secs(30);
+/// How long a reader that keeps a connection open may be without one. It is longer than a library's pause after an error.
+const RECONNECT_WITHIN: Duration = Duration::from_secs(3);
 /// How long a problem stays listed after its reader has exited with it. This bridges the pauses of a crash loop.
 const LAST_PROBLEM_VALID_FOR: Duration = Duration::from_secs(600);
 /// How long a reader must have run before it clears the problem with which an earlier one has exited.
@@ -53,12 +56,17 @@ impl Moment {
     }
 }
 
+/// Lives for as long as a reader's connection is open.
+pub type OpenConnection = Weak<dyn Send + Sync>;
+
 /// A client's report of the values that it uses, with its tags resolved to versions.
 pub(crate) struct UseReport {
     /// For each tag, whether its value is known to work.
     pub(crate) tags: BTreeMap<u64, bool>,
     /// The versions in `tags` that the consumer may still read.
     pub(crate) values: Vec<(SecretId, Holding)>,
+    /// The secrets whose last values the client keeps, although it no longer gets them.
+    pub(crate) kept: BTreeSet<SecretId>,
 
     pub(crate) is_partial: bool,
     /// The values were only delivered, so what is known about those that the client already has still holds.
@@ -67,12 +75,15 @@ pub(crate) struct UseReport {
     pub(crate) problem: ReaderProblem,
     pub(crate) variables_left_out: Option<u32>,
     pub(crate) program: u64,
+    /// Set for a client that keeps a connection open while it runs.
+    pub(crate) connection: Option<OpenConnection>,
 }
 
 impl UseReport {
     /// Adds the values of a later report that `only_adds`, and keeps what this one says about the others.
     pub(super) fn add_delivery(&mut self, later: Self) {
         self.problem = later.problem;
+        self.connection = later.connection;
         for (secret, holding) in later.values {
             self.tags.entry(holding.tag).or_insert_with(|| {
                 self.values.push((secret, holding));
@@ -82,7 +93,7 @@ impl UseReport {
     }
 }
 
-/// The time for which a service that `exec` started has had one value. Times are monotonic.
+/// The time for which a service has had one value, under `exec` or with a library. Times are monotonic.
 #[derive(Clone)]
 pub(crate) struct Run {
     pub(crate) consumer: ConsumerRef,
@@ -93,6 +104,8 @@ pub(crate) struct Run {
     pub(crate) started: Duration,
     pub(crate) until: Duration,
     pub(crate) state: RunState,
+    /// The process got the value while it ran, so the run does not show that it can start with it.
+    pub(crate) is_reload: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -156,6 +169,11 @@ pub(crate) struct Holder {
     /// See [`Run::program`]. Zero if the client has reported none.
     #[serde(skip)]
     program: u64,
+    #[serde(skip)]
+    connection: Option<OpenConnection>,
+    /// When that connection was first seen closed.
+    #[serde(skip)]
+    disconnected_at: Option<Duration>,
     pub(crate) secrets: BTreeMap<SecretId, Vec<Holding>>,
 }
 
@@ -274,7 +292,12 @@ impl Holding {
 
 impl Holder {
     pub(crate) fn is_following(&self, now: Duration) -> bool {
-        self.is_following && now < self.reported_at + REPORT_VALID_FOR
+        self.is_following && now < self.reported_at + REPORT_VALID_FOR && !self.has_left(now)
+    }
+
+    /// Whether it has exited or moved to another edge, as far as its connection shows.
+    pub(crate) fn has_left(&self, now: Duration) -> bool {
+        self.disconnected_at.is_some_and(|at| now >= at + RECONNECT_WITHIN)
     }
 
     pub(crate) fn is_certain(&self, key: &Reader, now: Duration) -> bool {
@@ -305,7 +328,8 @@ impl Holder {
             }
             let consumer = key.consumer.clone()?;
             let started = holding.reported.as_ref()?.since;
-            Some(Run { consumer, program: self.program, secret, tag: holding.tag, started, until, state })
+            let is_reload = key.origin.kind == ReaderKind::Requests && Some(started) != self.first_reported_at;
+            Some(Run { consumer, program: self.program, secret, tag: holding.tag, started, until, state, is_reload })
         })
     }
 
@@ -418,8 +442,10 @@ impl Holders {
         let lists_all_values = is_identified && !report.is_partial;
         let end = if report.is_following { RunState::Replaced } else { RunState::Exited };
         let runs = holder.list_runs(reader, end, now.monotonic);
-        let ended: Vec<_> = runs.filter(|run| lists_all_values && !report.tags.contains_key(&run.tag)).collect();
-        has_changed |= holder.remove(|_, old| lists_all_values && !report.tags.contains_key(&old.tag));
+        let is_dropped =
+            |secret, tag| lists_all_values && !report.tags.contains_key(&tag) && !report.kept.contains(&secret);
+        let ended: Vec<_> = runs.filter(|run| is_dropped(run.secret, run.tag)).collect();
+        has_changed |= holder.remove(|secret, old| is_dropped(secret, old.tag));
 
         for (secret, new) in report.values {
             let old = holder.secrets.get(&secret).and_then(|held| held.iter().find(|old| old.tag == new.tag));
@@ -448,6 +474,8 @@ impl Holders {
         holder.last_seen = now.wall;
         holder.reported_at = now.monotonic;
         holder.program = if is_identified { report.program } else { 0 };
+        holder.connection = report.connection.filter(|_| reader.origin.pid.is_none());
+        holder.disconnected_at = None;
 
         self.changes += u64::from(has_changed);
         self.add_ended_runs(ended);
@@ -494,7 +522,7 @@ impl Holders {
                 continue;
             }
 
-            // A supervisor that this node cannot observe was killed, if it stops reporting.
+            // A process that this node cannot observe has ended, if it stops reporting.
             if holder.is_following {
                 runs.extend(holder.list_runs(key, RunState::Exited, holder.reported_at));
             }
@@ -513,6 +541,12 @@ impl Holders {
     /// Marks exited processes as uncertain holders, which may or may not still use the value. An exited gateway or
     /// Worker is removed instead.
     pub fn retire_exited(&mut self, now: Duration) {
+        for holder in self.instances.values_mut() {
+            if holder.connection.take_if(|connection| connection.strong_count() == 0).is_some() {
+                holder.disconnected_at = Some(now);
+            }
+        }
+
         let Some(is_running) = self.is_running else { return };
         let last_seen_running = std::mem::replace(&mut self.checked_at, now);
         // One process, such as a proxy, may read for thousands of consumers.

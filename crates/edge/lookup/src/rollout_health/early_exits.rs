@@ -1,9 +1,10 @@
 //! Recognises a service that something keeps restarting, such as systemd after a crash or a liveness probe. Each start
-//! gets the candidate again, and `exec` cannot report a failure that it does not outlive.
+//! gets the candidate again, and neither `exec` nor a library can report a failure that it does not outlive.
 //!
 //! A run is *long* if it lasts for the soak time, or for [`LONG_RUN_MAX`]. A candidate fails when a program whose last
 //! run with an old value was long has [`EARLY_EXITS_MAX`] short runs with the candidate, one after another. A short job
-//! has no long run, and replicas that are replaced together count once.
+//! has no long run, and replicas that are replaced together count once. A long run ends the series only if the process
+//! started with the candidate.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -43,14 +44,20 @@ impl EarlyExits {
         }
 
         let series = self.0.get_mut(&key)?;
-        if is_long {
+        if is_long && !run.is_reload {
             *series = Series::default();
-        } else if run.state == RunState::Exited && series.is_followed_by(run) {
+        } else if !is_long && run.state == RunState::Exited && series.is_followed_by(run) {
             *series = Series { exits: series.exits + 1, last_start: run.started, last_exit: run.until };
         }
 
         let reason = || format!("the service exited early {EARLY_EXITS_MAX} times, but ran longer with the old value");
         (series.exits >= EARLY_EXITS_MAX).then(reason)
+    }
+
+    /// Lists the open series, each with the time until which it may well continue.
+    pub(super) fn list_open(&self, soak: Duration) -> impl Iterator<Item = (&ConsumerRef, SecretId, Duration)> {
+        let open = self.0.iter().filter(|(_, series)| series.exits > 0);
+        open.map(move |((consumer, _, secret), series)| (consumer, *secret, series.last_exit + soak.min(LONG_RUN_MAX)))
     }
 }
 
@@ -72,6 +79,10 @@ mod tests {
 
     /// Each run is (has the candidate, start, end, state), in seconds. The soak time is a minute.
     fn fails(runs: &[(bool, u64, u64, RunState)]) -> bool {
+        fails_if(runs, false)
+    }
+
+    fn fails_if(runs: &[(bool, u64, u64, RunState)], is_reload: bool) -> bool {
         let account = AccountId::from_bytes([1; 16]);
         let consumer = ConsumerRef { account, kind: ConsumerKind::Worker, name: "web".parse().unwrap() };
 
@@ -85,6 +96,7 @@ mod tests {
                 started: Duration::from_secs(started),
                 until: Duration::from_secs(until),
                 state,
+                is_reload,
             };
             exits.add(&run, has_candidate, Duration::from_secs(60)).is_some()
         })
@@ -100,6 +112,7 @@ mod tests {
         assert!(!fails(&[(OLD, 90, 100, Exited), first, second, third]), "a job");
         assert!(!fails(&[service, first, (NEW, 101, 111, Exited), (NEW, 102, 112, Exited)]), "one deployment");
         assert!(!fails(&[service, first, second, (NEW, 50, 120, Running), third]), "a replica works");
+        assert!(fails_if(&[service, first, second, (NEW, 50, 120, Running), third], true), "a replica has reloaded");
         assert!(!fails(&[service, first, (OLD, 110, 110, Exited), second, third]), "the old value fails too");
     }
 }

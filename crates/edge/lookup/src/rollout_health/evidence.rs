@@ -48,6 +48,8 @@ pub(super) struct CandidateUse {
     /// The candidate was sent to a watch on all names.
     pub(super) was_watched: bool,
     pub(super) succeeded_at: Option<Duration>,
+    /// A service has exited early with the candidate. Until this time, no other instance can make up for that.
+    pub(super) in_doubt_until: Option<Duration>,
     /// Each error adds one and each success takes one away, so this stays above zero while most requests fail.
     pub(super) errors: u32,
     pub(super) failing_since: Duration,
@@ -131,7 +133,8 @@ impl Soak {
 
         // A watcher that reports its values, and leaves this secret out, does not hold it.
         let is_watched = usage.was_watched && instances.best.is_some();
-        let needs_proof = history.needs_proof || is_watched || usage.was_executed && history.is_service;
+        let has_exited = usage.in_doubt_until.is_some() || usage.was_executed && history.is_service;
+        let needs_proof = history.needs_proof || is_watched || has_exited;
         let since = if needs_proof { usage.succeeded_at } else { usage.succeeded_at.or(usage.read_at) };
         let tried = match since {
             Some(since) => Some(self.judge(since, self.now.monotonic)),
@@ -141,6 +144,8 @@ impl Soak {
 
         let at_most = if instances.rereads { ReaderState::Proven } else { ReaderState::ProvenOnce };
         let state = instances.slowest_follower.or(instances.best.max(tried).min(Some(at_most)));
+        let is_in_doubt = usage.in_doubt_until.is_some_and(|until| self.now.monotonic < until);
+        let state = if is_in_doubt { state.min(Some(ReaderState::Trying)) } else { state };
         if instances.has_untried_file { state.min(Some(ReaderState::Untried)) } else { state }
     }
 }
@@ -165,7 +170,7 @@ pub(super) fn gather(
         let remembered = histories.keys().filter(|(of, _)| of == secret).map(|(_, consumer)| consumer);
         let mut consumers: BTreeMap<_, _> =
             uses.keys().chain(remembered).map(|consumer| (consumer.clone(), Instances::default())).collect();
-        for (key, holder) in &holders.instances {
+        for (key, holder) in holders.instances.iter().filter(|(_, holder)| !holder.has_left(now.monotonic)) {
             if let Some((consumer, held)) = key.consumer.as_ref().zip(holder.secrets.get(secret)) {
                 let instances = consumers.entry(consumer.clone()).or_default();
                 instances.rereads |= watchers.contains(consumer);

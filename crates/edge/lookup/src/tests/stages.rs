@@ -11,7 +11,10 @@ use super::{
     access::{process, read, report_use},
     watches::poll_watch,
 };
-use crate::{CandidateResult, Lookup, LookupTarget, Serving, VersionChoice, Watch, fixture::*};
+use crate::{
+    Authenticator, Caller, CandidateResult, Lookup, LookupTarget, OpenConnection, ProvenPeer, Serving, VariableWatch,
+    VariablesUse, VersionChoice, Watch, fixture::*,
+};
 
 const EDGE: NodeId = NodeId::new(7);
 
@@ -113,17 +116,25 @@ fn only_edges_in_the_rollout_serve_the_candidate() {
 /// Creates a canary edge in a rollout that needs evidence.
 fn make_canary() -> Fixture {
     let mut fixture = make_edge();
-    label_edge(&mut fixture, "true");
-    stage(&mut fixture, &[ReachedStage::Label { key: "canary".into(), value: "true".into() }]);
+    begin_canary(&mut fixture);
+    fixture
+}
+
+fn begin_canary(fixture: &mut Fixture) {
+    label_edge(fixture, "true");
+    stage(fixture, &[ReachedStage::Label { key: "canary".into(), value: "true".into() }]);
     fixture.put(TypedKey::Selection { rollout: at(2) }, SelectionRecord::default().encode());
     fixture.publish();
-    fixture
 }
 
 /// Lets the soak time pass, and returns the state of the only reader.
 fn soak(fixture: &Fixture) -> Option<ReaderState> {
     fixture.serving.evaluate_rollouts().unwrap();
     fixture.advance(Duration::from_millis(1));
+    judge(fixture)
+}
+
+fn judge(fixture: &Fixture) -> Option<ReaderState> {
     Some(fixture.serving.evaluate_rollouts().unwrap().evidence[&at(2)].readers.get(&fixture.first())?["worker/web"])
 }
 
@@ -176,6 +187,58 @@ fn early_service_exit_leaves_the_candidate_unconfirmed() {
         fixture.serving.collect_accesses().holders.is_running = Some(|_| false);
         assert_eq!(soak(&fixture), Some(state));
     }
+}
+
+/// Reports, as a library does, that the caller runs with the present variables.
+async fn use_variables(fixture: &Fixture, caller: &Caller, connection: Option<&OpenConnection>) {
+    let watch = VariableWatch::new(fixture.lookup.clone(), caller.clone(), consumer("worker/web"), unbounded());
+    let tag = Some(watch.authorize(true).await.unwrap().head.tag);
+    watch.record_use(VariablesUse { using: tag, received: tag, failure: None, program: 1, connection });
+    drop(fixture.serving.collect_accesses());
+}
+
+#[tokio::test]
+async fn early_exit_holds_the_stage_beside_a_process_that_has_reloaded() {
+    let mut fixture = make_edge();
+    fixture.publish();
+    let [healthy, crashing] = [1, 2].map(|pid| process(pid, ReaderKind::Requests, None));
+    use_variables(&fixture, &healthy, None).await;
+    fixture.advance(Duration::from_millis(1));
+
+    begin_canary(&mut fixture);
+    for state in [ReaderState::Trying, ReaderState::Proven] {
+        use_variables(&fixture, &healthy, None).await;
+        assert_eq!(soak(&fixture), Some(state));
+    }
+
+    fixture.serving.collect_accesses().holders.is_running = Some(|pid| pid == 1);
+    use_variables(&fixture, &crashing, None).await;
+    assert_eq!(judge(&fixture), Some(ReaderState::Trying));
+    assert_eq!(soak(&fixture), Some(ReaderState::Proven), "one exit may have another cause");
+
+    fixture.serving.collect_accesses().holders.is_running = Some(|_| false);
+    assert_eq!(soak(&fixture), Some(ReaderState::Unconfirmed));
+}
+
+#[tokio::test]
+async fn remote_job_is_not_waited_for_once_its_connection_has_closed() {
+    let fixture = make_canary();
+    let peer = ProvenPeer { identity: Some(consumer("worker/web")), ..ProvenPeer::default() };
+    let job = Authenticator::default().verify_caller(&peer, None, None).unwrap();
+    let connection: Arc<dyn Send + Sync> = Arc::new(());
+    use_variables(
+        &fixture,
+        &job.with_mark(ReaderKind::Requests, Some("job".into())),
+        Some(&Arc::downgrade(&connection)),
+    )
+    .await;
+    fixture.advance(Duration::from_secs(10));
+    assert_eq!(judge(&fixture), Some(ReaderState::Trying));
+
+    drop(connection);
+    assert_eq!(judge(&fixture), Some(ReaderState::Trying), "it may reconnect");
+    fixture.advance(Duration::from_secs(3));
+    assert_eq!(judge(&fixture), None);
 }
 
 #[test]

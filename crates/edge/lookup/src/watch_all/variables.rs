@@ -7,7 +7,11 @@
 //!    like a deletion.
 //! 3. A reader counts as a holder of new values from their delivery on, and of old ones until it names the present tag.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
@@ -21,7 +25,7 @@ use super::{
 };
 use crate::{
     Age, Authorized, Caller, CandidateResult, FreshnessTarget, Lookup, LookupError, LookupTarget, Query,
-    access::holders::{Holding, UseReport},
+    access::holders::{Holding, OpenConnection, UseReport},
     journal::Watcher,
     prepare::Delivery,
     serving::View,
@@ -92,6 +96,10 @@ pub struct VariablesUse<'a> {
     pub received: Option<VariablesTag>,
     /// Why it could not load those.
     pub failure: Option<&'a str>,
+    /// The same for each start of one command line, or zero.
+    pub program: u64,
+    /// The request's connection.
+    pub connection: Option<&'a OpenConnection>,
 }
 
 struct PassedValue<'a> {
@@ -137,6 +145,11 @@ impl VariableSet {
             let value = entry.outcome.as_ref().ok().filter(|value| value.is_passed)?;
             Some(PassedValue { name, wanted: &entry.wanted, secret: entry.secret, value })
         })
+    }
+
+    fn list_skipped_secrets(&self) -> BTreeSet<SecretId> {
+        let skipped = self.names.entries.iter().filter(|(name, _)| self.names.omitted.contains_key(&name.variable));
+        skipped.map(|(_, entry)| entry.secret).collect()
     }
 
     fn compute_tag(&self) -> VariablesTag {
@@ -211,7 +224,10 @@ impl VariableSet {
         let has_kept_old_values = said.using != said.received;
 
         let is_about_these_rollouts = said.received.is_some_and(|tag| tag.rollouts == self.tag().rollouts);
-        if let Some(reason) = said.failure.filter(|_| has_kept_old_values && is_about_these_rollouts) {
+        if has_kept_old_values
+            && is_about_these_rollouts
+            && let Some(reason) = said.failure
+        {
             let now = serving.clock().monotonic();
             for PassedValue { secret, value, .. } in self.list_passed() {
                 let Some(rollout) = value.rollout else { continue };
@@ -233,15 +249,19 @@ impl VariableSet {
             (secret, Holding::new(value.store, value.version, value.tag.0, now))
         };
         let is_failing = said.failure.is_some() && !has_kept_old_values;
+        // A library stays connected, and keeps the last value of a name that is skipped. A script with curl does neither.
+        let is_library = reader.origin.kind == ReaderKind::Requests;
         let report = UseReport {
             tags: self.list_passed().map(|passed| (passed.value.tag.0, is_working)).collect(),
             values: self.list_passed().map(hold).collect(),
+            kept: if is_library { self.list_skipped_secrets() } else { BTreeSet::new() },
             is_partial: !is_working,
             only_adds: !is_current,
             is_following: true,
             problem: if is_failing { ReaderProblem::ReloadFailing } else { ReaderProblem::Unspecified },
             variables_left_out: Some(0),
-            program: 0,
+            program: said.program,
+            connection: said.connection.filter(|_| is_library).cloned(),
         };
         serving.table.queue_report(reader, report);
     }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use lookup::{Authenticator, Caller, LookupError, Origin, ProvenPeer};
+use lookup::{Authenticator, Caller, LookupError, OpenConnection, Origin, ProvenPeer};
 use runtime::listen::{Peer, TooManyWaits, WaitPermit};
 use tonic::{
     Request,
@@ -56,6 +56,10 @@ impl Credential {
 
     pub(super) const fn forget_process(&mut self) {
         self.connection.pid = None;
+    }
+
+    pub(super) fn observe_connection(&self) -> Option<OpenConnection> {
+        self.peer.as_ref().map(Peer::observe)
     }
 
     pub(super) fn with_token(self, token: &str) -> Self {

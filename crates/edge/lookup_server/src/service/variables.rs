@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
-use lookup::{Caller, Lookup, LookupError, VariableWatch, Variables, VariablesHead, VariablesTag, VariablesUse};
+use lookup::{
+    Caller, Lookup, LookupError, OpenConnection, VariableWatch, Variables, VariablesHead, VariablesTag, VariablesUse,
+};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tonic::body::Body;
@@ -68,7 +70,8 @@ impl Service {
             self.drop_unreachable_position(&credential, &mut target).await?;
         }
 
-        let said = read_use(&credential, &target, received)?;
+        let connection = credential.observe_connection();
+        let said = read_use(&credential, &target, received, connection.as_ref())?;
         let caller = self.find_http_caller(&credential, &target).await?;
         let responding = self.respond_with_variables(&credential, &caller, &target, received, said, on_long_poll);
         Ok(responding.await.map_err(|error| self.lookup.deny(&caller, None, error))?)
@@ -107,7 +110,9 @@ impl Service {
 
             let head = Mutex::new(head);
             let is_unchanged = || Some(head.lock().tag) == received;
-            if let Some(wait) = target.wait.filter(|_| is_unchanged()) {
+            if let Some(wait) = target.wait
+                && is_unchanged()
+            {
                 let VariablesHead { tag, names, .. } = *head.lock();
                 let wait = if said.is_some() && tag.has_candidates() { wait.min(CANDIDATE_WAIT_MAX) } else { wait };
 
@@ -147,6 +152,7 @@ fn read_use<'a>(
     credential: &Credential,
     target: &'a UrlTarget,
     received: Option<VariablesTag>,
+    connection: Option<&'a OpenConnection>,
 ) -> Result<Option<VariablesUse<'a>>, FieldError> {
     let failure = target.failure.as_deref();
     let using = match target.using.as_deref() {
@@ -161,7 +167,7 @@ fn read_use<'a>(
         Some("") => None,
         Some(tag) => Some(VariablesTag::parse(tag).ok_or_else(|| FieldError::new("using", "is not an ETag"))?),
     };
-    Ok(Some(VariablesUse { using, received, failure }))
+    Ok(Some(VariablesUse { using, received, failure, program: target.program, connection }))
 }
 
 fn add_head(mut response: Response<Body>, head: VariablesHead) -> Response<Body> {

@@ -45,6 +45,20 @@ async fn variables_are_those_that_exec_would_pass() {
 }
 
 #[tokio::test]
+async fn variables_that_are_too_large_together_are_rejected() {
+    let mut http = Http::new(vec![]).await;
+    let fixture = &mut http.grpc.fixture;
+    for number in 0..256 {
+        fixture.secret(&format!("LARGE_{number}"), "workers", &"x".repeat(65_536));
+    }
+    fixture.bind("worker/web", "ALL", fixture.to_store());
+    fixture.publish();
+
+    let (_, _, body) = http.read_variables("", "").await;
+    assert!(body["error"]["message"].as_str().unwrap().contains("16 MiB"), "{body}");
+}
+
+#[tokio::test]
 async fn long_poll_returns_only_for_a_change_of_the_variables() {
     let mut http = Http::new(vec![]).await;
     let (_, etag, _) = http.read_variables("", "").await;
@@ -83,7 +97,9 @@ async fn follower_never_gets_an_older_position() {
 #[tokio::test]
 async fn invalid_reports_are_rejected() {
     let http = Http::new(vec![]).await;
-    for (query, etag) in [("using=nonsense", ""), ("failure=x", "\"1\""), ("using=1&failure=x", ""), ("previous", "")] {
+    for (query, etag) in
+        [("using=nonsense", ""), ("failure=x", "\"1\""), ("using=1&failure=x", ""), ("previous", ""), ("program=x", "")]
+    {
         assert_eq!(http.read_variables(query, etag).await.0, StatusCode::BAD_REQUEST, "{query}");
     }
     let (status, ..) = http.send_get("/v1/variables?using=", &[("authorization", &http.token())]).await;
