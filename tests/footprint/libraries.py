@@ -96,7 +96,8 @@ def measure_start(cluster: Cluster, vault: hvac.Client, count: int) -> None:
 
 
 def measure_change(cluster: Cluster) -> None:
-    supervised = [cluster.binary, "exec", "worker/exec", "--on-change", "restart", "--", "sh", "-c", "date +%s%N; exec sleep 600"]
+    service = ["sh", "-c", "date +%s%N; exec sleep 600"]
+    supervised = [cluster.binary, "exec", "worker/exec", "--on-change", "restart", "--spread", "0s", "--", *service]
     samples: dict[str, list[float]] = {}
     with contextlib.ExitStack() as stack:
         readers = {}
