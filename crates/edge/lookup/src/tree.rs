@@ -65,7 +65,10 @@ impl Lookup {
             let view = lookup.serving().view().clone().ok_or(LookupError::NotSynced)?;
             let branches = match &view.unstored {
                 None => lookup.serving().branches.find_or_read(&view.state, &consumer)?,
-                Some(newer) => Arc::new(Branches::read(&view.state, Some(newer), &consumer)?),
+                Some(newer) => {
+                    let renames = view.state.list_renames(consumer.account)?;
+                    Arc::new(Branches::read(&view.state, Some(newer), &consumer, &renames)?)
+                }
             };
             work(&Tree { lookup, view: &view, caller: &caller, consumer, branches })
         };

@@ -23,16 +23,21 @@ impl Propagated {
     }
 
     pub fn list_former_names(&self, consumer: &ConsumerRef) -> Result<Vec<ConsumerName>, RecordError> {
-        let mut names = Vec::new();
-        for (key, content) in self.scan(&Prefix::former_names(consumer.account)) {
+        let all = self.list_renames(consumer.account)?.into_iter();
+        let own = all.filter(|(former, name)| former.kind == consumer.kind && *name == consumer.name);
+        Ok(own.map(|(former, _)| former.name).collect())
+    }
+
+    /// Lists an account's former names, each with the present one.
+    pub fn list_renames(&self, account: AccountId) -> Result<Vec<(ConsumerRef, ConsumerName)>, RecordError> {
+        let mut renames = Vec::new();
+        for (key, content) in self.scan(&Prefix::former_names(account)) {
             if let Some(key::FormerName { consumer: former }) = key.decode().ok().and_then(key::FormerName::from_typed)
-                && former.kind == consumer.kind
-                && decode_content::<ConsumerName>(key, content)? == consumer.name
             {
-                names.push(former.name);
+                renames.push((former, decode_content(key, content)?));
             }
         }
-        Ok(names)
+        Ok(renames)
     }
 
     /// Finds the own store of the app that had this name.

@@ -1,6 +1,9 @@
 //! Reads by Vault's paths from the cached index of a consumer's bindings.
 
-use state::{TypedKey, record::BindingTarget};
+use state::{
+    TypedKey,
+    record::{AppRecord, BindingTarget},
+};
 use types::StoreId;
 
 use crate::{Authorized, VersionChoice, fixture::*};
@@ -49,6 +52,30 @@ async fn index_outlives_new_values_but_not_new_bindings() {
     fixture.unbind("worker/web", "ALL");
     fixture.publish();
     assert_eq!(fixture.read_path("default/prod/db").await, expect([""; 3]));
+}
+
+#[tokio::test]
+async fn renamed_app_keeps_its_paths_until_the_name_is_released() {
+    let mut fixture = Fixture::new();
+    let app = AppRecord {
+        store: STORE,
+        project: None,
+        environment: None,
+        allowed: Default::default(),
+        is_strict: true,
+        extras: Default::default(),
+    };
+    let former = || TypedKey::FormerName { consumer: consumer("worker/old") };
+    fixture.put(TypedKey::App { consumer: consumer("worker/default") }, app.encode());
+    // The format, the length and the present name.
+    fixture.put(former(), b"\x01\x07default"[..].into());
+    fixture.bind("worker/web", "ALL", fixture.to_store());
+    fixture.publish();
+    assert_eq!(fixture.read_path("old/SECRET").await, expect(["", "first", "first"]));
+
+    fixture.remove(former());
+    fixture.publish();
+    assert_eq!(fixture.read_path("old/SECRET").await, expect([""; 3]));
 }
 
 #[tokio::test]

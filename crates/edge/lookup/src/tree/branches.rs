@@ -13,7 +13,7 @@ use state::{
     record::{BindingTarget, StoreRecord},
 };
 use types::{
-    BindingName, ConsumerRef, SecretId, SecretName, StoreId,
+    BindingName, ConsumerName, ConsumerRef, SecretId, SecretName, StoreId,
     vault_path::{self, KvVersion},
 };
 
@@ -31,6 +31,18 @@ pub(super) struct Branch {
 }
 
 impl Branch {
+    fn new(binding: &BindingName, target: &BindingTarget, store_name: &str) -> Self {
+        let directory = vault_path::from_name(store_name);
+        let directory_bytes = directory.len();
+        let (path, secret) = match target {
+            BindingTarget::Store { .. } => (directory, None),
+            BindingTarget::Secret { secret, name, .. } => {
+                (format!("{directory}/{}", vault_path::from_name(name.as_str())), Some((*secret, name.clone())))
+            }
+        };
+        Self { binding: binding.clone(), store: target.store(), path, directory_bytes, secret }
+    }
+
     /// The path of the store.
     pub(super) fn directory(&self) -> &str {
         &self.path[..self.directory_bytes]
@@ -47,11 +59,12 @@ pub(super) struct Branches {
 }
 
 impl Branches {
-    /// Leaves out the bindings that a `newer` state has removed.
+    /// Leaves out the bindings that a `newer` state has removed. The store of a renamed app also has its former paths.
     pub(super) fn read(
         state: &Propagated,
         newer: Option<&Propagated>,
         consumer: &ConsumerRef,
+        renames: &[(ConsumerRef, ConsumerName)],
     ) -> Result<Self, LookupError> {
         let mounts = state.vault_mounts(consumer.account)?.unwrap_or_default().mounts;
         let mut branches = Self { mounts, ..Self::default() };
@@ -70,15 +83,12 @@ impl Branches {
                 continue;
             };
 
-            let directory = vault_path::from_name(name.as_str());
-            let directory_bytes = directory.len();
-            let (path, secret) = match record.target {
-                BindingTarget::Store { .. } => (directory, None),
-                BindingTarget::Secret { secret, name, .. } => {
-                    (format!("{directory}/{}", vault_path::from_name(name.as_str())), Some((secret, name)))
+            branches.all.push(Branch::new(&binding, &record.target, name.as_str()));
+            for (former, _) in renames.iter().filter(|(_, present)| present.as_str() == name.as_str()) {
+                if state.find_renamed_store(consumer.account, former.name.as_str())? == Some(store) {
+                    branches.all.push(Branch::new(&binding, &record.target, former.name.as_str()));
                 }
-            };
-            branches.all.push(Branch { binding, store, path, directory_bytes, secret });
+            }
         }
 
         branches.all.sort_by(|one, other| one.path.cmp(&other.path));
@@ -124,7 +134,9 @@ impl BranchCache {
             return Ok(branches);
         }
 
-        let (branches, basis) = state.with_basis(|| Branches::read(state, None, consumer));
+        // A basis cannot cover this scan, and need not: a rename also changes the store's record.
+        let renames = state.list_renames(consumer.account)?;
+        let (branches, basis) = state.with_basis(|| Branches::read(state, None, consumer, &renames));
         let branches = Arc::new(branches?);
         if let Some(basis) = basis {
             self.0.write().insert(consumer.clone(), (basis, Arc::clone(&branches)));
