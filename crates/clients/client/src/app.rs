@@ -15,17 +15,19 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
-use tokio::{runtime::Handle, task::AbortHandle};
+use tokio::{runtime::Handle, task::AbortHandle, time::Instant};
 use types::{Backoff, Position};
-use wire::ReaderKind;
+use wire::{ErrorKind, PublicError, ReaderKind};
 
 use crate::{
-    AppError, Client, Variables,
+    AppError, Client, ClientError, Variables,
     environment::{configure_edges, read_variable},
     retry,
     variables::Polled,
 };
 
+const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
+const ATTEMPT_MIN: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
@@ -211,15 +213,27 @@ impl fmt::Debug for App {
     }
 }
 
-/// One edge may lack a new token or an environment that another has.
+/// One edge may lack a new token or an environment that another has, so a rejection counts only if all edges agree.
 async fn ask_each_edge(client: &Client, target: &str) -> Result<Polled, AppError> {
-    let mut left = client.count_servers();
+    let deadline = Instant::now() + LOAD_TIMEOUT;
+    let mut rejections = 0;
     loop {
-        left -= 1;
-        match client.with_consumer_token()?.poll_variables(target, None).await {
-            Err(error) if left > 0 && !error.kind().retryable() => client.fail_over(),
+        let asking = client.with_consumer_token()?.timeout(deadline.duration_since(Instant::now()).max(ATTEMPT_MIN));
+        let error = match asking.poll_variables(target, None).await {
+            Err(error) if !error.kind().retryable() && error.kind() != ErrorKind::DeadlineExceeded => error,
             polled => return Ok(polled?),
+        };
+
+        // After several attempts, the client has passed an unavailable edge on its way to this one.
+        rejections = if error.attempts > 1 { 0 } else { rejections + 1 };
+        if rejections == client.count_servers() {
+            return Err(error.into());
         }
+        if rejections == 0 && Instant::now() >= deadline {
+            let message = format!("another edge is unavailable, and this one says: {}", error.error.message);
+            return Err(ClientError { error: PublicError::new(ErrorKind::Unavailable, message), ..error }.into());
+        }
+        client.fail_over();
     }
 }
 
