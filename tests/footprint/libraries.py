@@ -110,8 +110,8 @@ def measure_change(cluster: Cluster) -> None:
             readers[name] = reader.stdout
 
         for number in range(ROUNDS):
-            # `exec` delays a restart that follows another closely.
-            time.sleep(2)
+            # `exec` polls every two seconds, so the writes are spread over that interval.
+            time.sleep(2 * number / ROUNDS)
             for name, lines in readers.items():
                 began = time.time_ns()
                 cinnabar_client.write(name.lower(), {"KEY_0": str(number)}, wait=False)
