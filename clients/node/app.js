@@ -73,8 +73,8 @@ class Edges {
     #path;
     #isRemote;
     #instance = `${encodeURI(hostname())}#${randomBytes(3).toString("hex")}`;
-    /** The edge recognises a crash loop by this number, which is the same for each start. */
-    #program = crc32(JSON.stringify([process.argv, isMainThread, loads++]));
+    /** The edge recognises a crash loop by this number, which is the same for each start. A worker's differs from its parent's. */
+    #program = crc32(JSON.stringify([process.argv, isMainThread, "send" in process, loads++]));
 
     /** @param {string} [app] */
     constructor(app) {

@@ -150,9 +150,19 @@ impl Serving {
             });
         }
 
+        // A library's last report belongs to its run, so it comes before the exit. Other reports replace what an exited
+        // process of the same instance held, so they come after it.
+        let (of_libraries, others): (Vec<_>, Vec<_>) = self
+            .table
+            .take_reports()
+            .into_iter()
+            .partition(|(reader, _)| reader.origin.kind == wire::ReaderKind::Requests);
+        for (reader, report) in of_libraries {
+            accesses.holders.apply_report(&reader, report, now);
+        }
         accesses.holders.retire_exited(now.monotonic);
         accesses.drain_counters(&self.table, now);
-        for (reader, report) in self.table.take_reports() {
+        for (reader, report) in others {
             accesses.holders.apply_report(&reader, report, now);
         }
 

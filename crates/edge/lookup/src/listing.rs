@@ -118,6 +118,7 @@ impl Lookup {
             problem: if report.restart_blocked { v1::ReaderProblem::RestartBlocked } else { report.problem() },
             variables_left_out: report.variables_left_out,
             program: report.program,
+            has_candidate,
             connection: None,
         };
         serving.table.queue_report(caller.describe(serving, Some(&view.state)), report);

@@ -43,6 +43,7 @@ const LAST_PROBLEM_VALID_FOR: Duration = Duration::from_secs(600);
 const RECOVERED_AFTER: Duration = Duration::from_secs(20);
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 const ENDED_RUNS_MAX: usize = 10_000;
+const PROGRAMS_MAX: usize = 10_000;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Moment {
@@ -75,6 +76,7 @@ pub(crate) struct UseReport {
     pub(crate) problem: ReaderProblem,
     pub(crate) variables_left_out: Option<u32>,
     pub(crate) program: u64,
+    pub(crate) has_candidate: bool,
     /// Set for a client that keeps a connection open while it runs.
     pub(crate) connection: Option<OpenConnection>,
 }
@@ -83,6 +85,7 @@ impl UseReport {
     /// Adds the values of a later report that `only_adds`, and keeps what this one says about the others.
     pub(super) fn add_delivery(&mut self, later: Self) {
         self.problem = later.problem;
+        self.has_candidate = later.has_candidate;
         self.connection = later.connection;
         for (secret, holding) in later.values {
             self.tags.entry(holding.tag).or_insert_with(|| {
@@ -104,8 +107,46 @@ pub(crate) struct Run {
     pub(crate) started: Duration,
     pub(crate) until: Duration,
     pub(crate) state: RunState,
+    /// `None` under `exec`.
+    pub(crate) library: Option<LibraryRun>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct LibraryRun {
     /// The process got the value while it ran, so the run does not show that it can start with it.
     pub(crate) is_reload: bool,
+    /// See [`Lifetimes`].
+    pub(crate) usual_lifetime: Option<Duration>,
+}
+
+/// For each program with a library, how long its last process without a candidate has lived. This tells a job from a
+/// service that crashes.
+#[derive(Clone, Default)]
+pub(crate) struct Lifetimes(BTreeMap<(ConsumerRef, u64), Duration>);
+
+impl Lifetimes {
+    fn record_exit(&mut self, key: &Reader, holder: &Holder, now: Duration) {
+        let (Some(consumer), Some(started)) = (&key.consumer, holder.first_reported_at) else { return };
+        if key.origin.kind != ReaderKind::Requests || holder.program == 0 || holder.has_candidate {
+            return;
+        }
+
+        // Jobs with varying arguments would fill the map. An unknown program is treated with more care, so none is needed.
+        if self.0.len() >= PROGRAMS_MAX {
+            self.0.clear();
+        }
+        self.0.insert((consumer.clone(), holder.program), now.saturating_sub(started));
+    }
+
+    fn find(&self, consumer: &ConsumerRef, program: u64) -> Option<Duration> {
+        self.0.get(&(consumer.clone(), program)).copied()
+    }
+
+    /// Whether this process is likely to end within `time`. A forked child names no program, and counts as such.
+    pub(crate) fn is_short_lived(&self, key: &Reader, holder: &Holder, time: Duration) -> bool {
+        let usual = key.consumer.as_ref().and_then(|consumer| self.find(consumer, holder.program));
+        key.origin.kind == ReaderKind::Requests && (holder.program == 0 || usual.is_some_and(|usual| usual < time))
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -138,6 +179,8 @@ pub struct Holders {
     /// The runs that have ended since [`Self::take_runs`] was last called.
     #[serde(skip)]
     ended_runs: Vec<Run>,
+    #[serde(skip)]
+    pub(crate) lifetimes: Lifetimes,
     /// When the processes were last checked for exits.
     #[serde(skip)]
     checked_at: Duration,
@@ -169,6 +212,8 @@ pub(crate) struct Holder {
     /// See [`Run::program`]. Zero if the client has reported none.
     #[serde(skip)]
     program: u64,
+    #[serde(skip)]
+    has_candidate: bool,
     #[serde(skip)]
     connection: Option<OpenConnection>,
     /// When that connection was first seen closed.
@@ -238,6 +283,9 @@ pub(crate) struct CandidateHistory {
     /// soak time. The command is then treated as a long-running service, so an early exit with the candidate counts as
     /// a crash.
     pub(crate) is_service: bool,
+    /// From when until when short-lived processes have worked with the candidate, one after another.
+    #[serde(skip)]
+    pub(crate) succession: Option<(Duration, Duration)>,
 }
 
 impl Holding {
@@ -328,8 +376,12 @@ impl Holder {
             }
             let consumer = key.consumer.clone()?;
             let started = holding.reported.as_ref()?.since;
-            let is_reload = key.origin.kind == ReaderKind::Requests && Some(started) != self.first_reported_at;
-            Some(Run { consumer, program: self.program, secret, tag: holding.tag, started, until, state, is_reload })
+            // The process may have exited before its first report was applied.
+            let until = until.max(started);
+            let is_reload = Some(started) != self.first_reported_at;
+            let library =
+                (key.origin.kind == ReaderKind::Requests).then_some(LibraryRun { is_reload, usual_lifetime: None });
+            Some(Run { consumer, program: self.program, secret, tag: holding.tag, started, until, state, library })
         })
     }
 
@@ -449,7 +501,7 @@ impl Holders {
 
         for (secret, new) in report.values {
             let old = holder.secrets.get(&secret).and_then(|held| held.iter().find(|old| old.tag == new.tag));
-            if report.only_adds && old.is_some() {
+            if report.only_adds && old.is_some_and(|old| old.reported.is_some()) {
                 continue;
             }
 
@@ -476,6 +528,7 @@ impl Holders {
         holder.program = if is_identified { report.program } else { 0 };
         holder.connection = report.connection.filter(|_| reader.origin.pid.is_none());
         holder.disconnected_at = None;
+        holder.has_candidate = report.has_candidate;
 
         self.changes += u64::from(has_changed);
         self.add_ended_runs(ended);
@@ -530,6 +583,11 @@ impl Holders {
         }
 
         runs.append(&mut current);
+        for run in &mut runs {
+            if let Some(library) = &mut run.library {
+                library.usual_lifetime = self.lifetimes.find(&run.consumer, run.program);
+            }
+        }
         runs
     }
 
@@ -541,9 +599,10 @@ impl Holders {
     /// Marks exited processes as uncertain holders, which may or may not still use the value. An exited gateway or
     /// Worker is removed instead.
     pub fn retire_exited(&mut self, now: Duration) {
-        for holder in self.instances.values_mut() {
+        for (key, holder) in &mut self.instances {
             if holder.connection.take_if(|connection| connection.strong_count() == 0).is_some() {
                 holder.disconnected_at = Some(now);
+                self.lifetimes.record_exit(key, holder, now);
             }
         }
 
@@ -558,6 +617,7 @@ impl Holders {
         for (key, holder) in exited {
             self.changes += 1;
             self.add_ended_runs(holder.list_runs(&key, RunState::Exited, last_seen_running));
+            self.lifetimes.record_exit(&key, &holder, last_seen_running);
 
             if key.origin.kind != ReaderKind::Requests {
                 self.merge(Reader { origin: Origin { pid: None, ..key.origin }, ..key }, holder);

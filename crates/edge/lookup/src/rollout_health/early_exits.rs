@@ -5,23 +5,28 @@
 //! run with an old value was long has [`EARLY_EXITS_MAX`] short runs with the candidate, one after another. A short job
 //! has no long run, and replicas that are replaced together count once. A long run ends the series only if the process
 //! started with the candidate.
+//!
+//! A program with a library may have had no long run, because it is new. Its early exits cannot fail the candidate, but
+//! they hold the stage, unless the program is known as a short job.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use types::{ConsumerRef, SecretId};
 
-use crate::access::holders::{Run, RunState};
+use crate::access::holders::{LibraryRun, Run, RunState};
 
 const EARLY_EXITS_MAX: u32 = 3;
 /// With a long soak time, ordinary deployments would otherwise look like early exits.
 const LONG_RUN_MAX: Duration = Duration::from_secs(600);
 
-/// Has an entry for each program whose last run with an old value was long.
+/// Has an entry for each program that is a service, or may be one.
 #[derive(Default)]
 pub(super) struct EarlyExits(BTreeMap<(ConsumerRef, u64, SecretId), Series>);
 
 #[derive(Default)]
 struct Series {
+    /// The program has had a long run without the candidate.
+    is_service: bool,
     exits: u32,
     last_start: Duration,
     last_exit: Duration,
@@ -31,11 +36,12 @@ impl EarlyExits {
     /// Returns the reason for a failure, if this run completes a series of early exits.
     pub(super) fn add(&mut self, run: &Run, has_candidate: bool, soak: Duration) -> Option<String> {
         let key = (run.consumer.clone(), run.program, run.secret);
-        let is_long = run.until.saturating_sub(run.started) >= soak.min(LONG_RUN_MAX);
+        let long = soak.min(LONG_RUN_MAX);
+        let is_long = run.until.saturating_sub(run.started) >= long;
 
         if !has_candidate {
             if is_long {
-                self.0.entry(key).or_default();
+                self.0.entry(key).or_default().is_service = true;
             } else if run.state == RunState::Exited {
                 // The program also exits early with the old value, so the cause is elsewhere.
                 self.0.remove(&key);
@@ -43,21 +49,33 @@ impl EarlyExits {
             return None;
         }
 
+        if let Some(LibraryRun { usual_lifetime, .. }) = run.library
+            && usual_lifetime.is_none_or(|usual| usual >= long)
+        {
+            self.0.entry(key.clone()).or_default().is_service |= usual_lifetime.is_some();
+        }
+
         let series = self.0.get_mut(&key)?;
-        if is_long && !run.is_reload {
-            *series = Series::default();
+        let is_service = series.is_service;
+        let is_reload = run.library.is_some_and(|library| library.is_reload);
+        if is_long && !is_reload {
+            *series = Series { is_service, ..Series::default() };
         } else if !is_long && run.state == RunState::Exited && series.is_followed_by(run) {
-            *series = Series { exits: series.exits + 1, last_start: run.started, last_exit: run.until };
+            *series = Series { is_service, exits: series.exits + 1, last_start: run.started, last_exit: run.until };
         }
 
         let reason = || format!("the service exited early {EARLY_EXITS_MAX} times, but ran longer with the old value");
-        (series.exits >= EARLY_EXITS_MAX).then(reason)
+        (is_service && series.exits >= EARLY_EXITS_MAX).then(reason)
     }
 
     /// Lists the open series, each with the time until which it may well continue.
     pub(super) fn list_open(&self, soak: Duration) -> impl Iterator<Item = (&ConsumerRef, SecretId, Duration)> {
         let open = self.0.iter().filter(|(_, series)| series.exits > 0);
-        open.map(move |((consumer, _, secret), series)| (consumer, *secret, series.last_exit + soak.min(LONG_RUN_MAX)))
+        open.map(move |((consumer, _, secret), series)| {
+            // A command line that has run only once may be somebody's script.
+            let is_suspect = series.is_service || series.exits > 1;
+            (consumer, *secret, if is_suspect { series.last_exit + soak.min(LONG_RUN_MAX) } else { Duration::ZERO })
+        })
     }
 }
 
@@ -79,10 +97,10 @@ mod tests {
 
     /// Each run is (has the candidate, start, end, state), in seconds. The soak time is a minute.
     fn fails(runs: &[(bool, u64, u64, RunState)]) -> bool {
-        fails_if(runs, false)
+        fails_if(runs, None)
     }
 
-    fn fails_if(runs: &[(bool, u64, u64, RunState)], is_reload: bool) -> bool {
+    fn fails_if(runs: &[(bool, u64, u64, RunState)], library: Option<LibraryRun>) -> bool {
         let account = AccountId::from_bytes([1; 16]);
         let consumer = ConsumerRef { account, kind: ConsumerKind::Worker, name: "web".parse().unwrap() };
 
@@ -96,7 +114,7 @@ mod tests {
                 started: Duration::from_secs(started),
                 until: Duration::from_secs(until),
                 state,
-                is_reload,
+                library,
             };
             exits.add(&run, has_candidate, Duration::from_secs(60)).is_some()
         })
@@ -112,7 +130,13 @@ mod tests {
         assert!(!fails(&[(OLD, 90, 100, Exited), first, second, third]), "a job");
         assert!(!fails(&[service, first, (NEW, 101, 111, Exited), (NEW, 102, 112, Exited)]), "one deployment");
         assert!(!fails(&[service, first, second, (NEW, 50, 120, Running), third]), "a replica works");
-        assert!(fails_if(&[service, first, second, (NEW, 50, 120, Running), third], true), "a replica has reloaded");
         assert!(!fails(&[service, first, (OLD, 110, 110, Exited), second, third]), "the old value fails too");
+
+        let library =
+            |usual: Option<u64>| Some(LibraryRun { is_reload: true, usual_lifetime: usual.map(Duration::from_secs) });
+        assert!(fails_if(&[service, first, second, (NEW, 50, 120, Running), third], library(None)), "a reload");
+        assert!(fails_if(&[first, second, third], library(Some(60))), "its last process ran long");
+        assert!(!fails_if(&[first, second, third], library(Some(5))), "a job");
+        assert!(!fails_if(&[first, second, third], library(None)), "it may be a job");
     }
 }

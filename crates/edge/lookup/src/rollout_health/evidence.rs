@@ -3,6 +3,7 @@
 //! | reader | counts as evidence that the candidate works once |
 //! |---|---|
 //! | `exec --on-change restart`, `render --watch`, a client library | every instance has reported success for the soak time, and runs |
+//! | short-lived processes with a library, such as recycled workers | they have done so together, one after another |
 //! | plain `exec` | its process has lived for the soak time, and still runs |
 //! | gateway, Worker, a single `render` | a success is as old as the soak time, and no series of errors is open |
 //! | `WatchAll` | like the first or the third row, once it reports |
@@ -33,6 +34,10 @@ pub(super) const ERRORS_MIN: u32 = 3;
 /// How long a rollout waits for a client that periodically rereads its secret to pick up the candidate, counted from
 /// the client's last read. If the soak time is longer, it is used instead.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest pause within a [succession](CandidateHistory::succession), which allows for a worker's start.
+const SUCCESSION_GAP_MAX: Duration = Duration::from_secs(10);
+/// How long a process must have worked to continue a succession, so that a crash loop does not.
+const SUCCESSOR_WORKS_MIN: Duration = Duration::from_secs(2);
 /// An exited process stops counting as a reader after this long, which allows for monthly jobs.
 const IDLE_MAX: Duration = Duration::from_hours(35 * 24);
 
@@ -63,6 +68,10 @@ struct Instances {
     /// The state of the least advanced instance, among those that regularly report which values they use. The rollout
     /// stage waits for all such instances, because each of them will load the candidate.
     slowest_follower: Option<ReaderState>,
+    /// The same among the short-lived ones that work with the candidate, none of which may last for the soak time.
+    slowest_successor: Option<ReaderState>,
+    /// From when until when each of those has worked.
+    successors: Vec<(Duration, Duration)>,
     rereads: bool,
     /// A plain `exec` has run with the old value for the soak time.
     has_service: bool,
@@ -82,13 +91,18 @@ impl Soak {
         if until >= since + self.length { ReaderState::Proven } else { ReaderState::Trying }
     }
 
-    fn add_instance(&self, all: &mut Instances, key: &Reader, holder: &Holder, held: &[Holding]) {
+    fn add_instance(&self, all: &mut Instances, key: &Reader, holder: &Holder, held: &[Holding], is_short_lived: bool) {
         let now = self.now.monotonic;
         let is_running = key.origin.pid.is_some();
         let working_since = held.iter().find(|holding| Some(holding.tag) == self.tag).and_then(Holding::working_since);
         if holder.is_following(now) {
             let state = working_since.map_or(ReaderState::Following, |since| self.judge(since, holder.reported_at));
-            all.slowest_follower = Some(all.slowest_follower.map_or(state, |other| other.min(state)));
+            if is_short_lived && let Some(since) = working_since {
+                all.slowest_successor = find_slower(all.slowest_successor, Some(state));
+                all.successors.push((since, holder.reported_at));
+            } else {
+                all.slowest_follower = find_slower(all.slowest_follower, Some(state));
+            }
         }
 
         for holding in held.iter().filter(|holding| !holding.is_pinned) {
@@ -114,6 +128,21 @@ impl Soak {
             };
             all.best = all.best.max(state);
         }
+    }
+
+    fn judge_successors(&self, instances: &Instances, history: &mut CandidateHistory) -> Option<ReaderState> {
+        for &(since, until) in
+            instances.successors.iter().filter(|(since, until)| *until >= *since + SUCCESSOR_WORKS_MIN)
+        {
+            history.succession = Some(match history.succession {
+                Some((first, last)) if since <= last + SUCCESSION_GAP_MAX => (first.min(since), last.max(until)),
+                _ => (since, until),
+            });
+        }
+
+        let ongoing = history.succession.filter(|(_, last)| self.now.monotonic <= *last + SUCCESSION_GAP_MAX);
+        let together = ongoing.map(|(first, last)| self.judge(first, last));
+        together.max(Some(instances.slowest_successor?))
     }
 
     fn judge_consumer(
@@ -143,11 +172,16 @@ impl Soak {
         };
 
         let at_most = if instances.rereads { ReaderState::Proven } else { ReaderState::ProvenOnce };
-        let state = instances.slowest_follower.or(instances.best.max(tried).min(Some(at_most)));
+        let slowest = find_slower(instances.slowest_follower, self.judge_successors(instances, history));
+        let state = slowest.or(instances.best.max(tried).min(Some(at_most)));
         let is_in_doubt = usage.in_doubt_until.is_some_and(|until| self.now.monotonic < until);
         let state = if is_in_doubt { state.min(Some(ReaderState::Trying)) } else { state };
         if instances.has_untried_file { state.min(Some(ReaderState::Untried)) } else { state }
     }
+}
+
+fn find_slower(one: Option<ReaderState>, other: Option<ReaderState>) -> Option<ReaderState> {
+    one.into_iter().chain(other).min()
 }
 
 pub(super) fn gather(
@@ -174,7 +208,8 @@ pub(super) fn gather(
             if let Some((consumer, held)) = key.consumer.as_ref().zip(holder.secrets.get(secret)) {
                 let instances = consumers.entry(consumer.clone()).or_default();
                 instances.rereads |= watchers.contains(consumer);
-                soak.add_instance(instances, key, holder, held);
+                let is_short_lived = holders.lifetimes.is_short_lived(key, holder, soak.length);
+                soak.add_instance(instances, key, holder, held, is_short_lived);
             }
         }
 
@@ -183,7 +218,7 @@ pub(super) fn gather(
             let history = histories.entry((*secret, consumer.clone())).or_default();
             let before = *history;
             let found = soak.judge_consumer(&instances, usage, history);
-            holders.changes += u64::from(before != *history);
+            holders.changes += u64::from(CandidateHistory { succession: history.succession, ..before } != *history);
 
             if let Some(found) = found
                 && may_read(state, &consumer, *secret, &record)?

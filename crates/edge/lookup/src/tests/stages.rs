@@ -135,7 +135,9 @@ fn soak(fixture: &Fixture) -> Option<ReaderState> {
 }
 
 fn judge(fixture: &Fixture) -> Option<ReaderState> {
-    Some(fixture.serving.evaluate_rollouts().unwrap().evidence[&at(2)].readers.get(&fixture.first())?["worker/web"])
+    Some(
+        fixture.serving.evaluate_rollouts().unwrap().evidence.get(&at(2))?.readers.get(&fixture.first())?["worker/web"],
+    )
 }
 
 #[test]
@@ -221,7 +223,7 @@ async fn early_exit_holds_the_stage_beside_a_process_that_has_reloaded() {
 }
 
 #[tokio::test]
-async fn remote_job_is_not_waited_for_once_its_connection_has_closed() {
+async fn remote_program_counts_as_exited_once_its_connection_has_closed() {
     let fixture = make_canary();
     let peer = ProvenPeer { identity: Some(consumer("worker/web")), ..ProvenPeer::default() };
     let job = Authenticator::default().verify_caller(&peer, None, None).unwrap();
@@ -238,7 +240,56 @@ async fn remote_job_is_not_waited_for_once_its_connection_has_closed() {
     drop(connection);
     assert_eq!(judge(&fixture), Some(ReaderState::Trying), "it may reconnect");
     fixture.advance(Duration::from_secs(3));
-    assert_eq!(judge(&fixture), None);
+    assert_eq!(judge(&fixture), Some(ReaderState::Unconfirmed), "it may have crashed");
+}
+
+/// Runs a process with a library for some seconds, and returns its consumer's last state before its exit.
+async fn run_process(fixture: &Fixture, pid: i32, seconds: u64) -> Option<ReaderState> {
+    fixture.serving.collect_accesses().holders.is_running = Some(|_| true);
+    let caller = process(pid, ReaderKind::Requests, None);
+    use_variables(fixture, &caller, None).await;
+    fixture.advance(Duration::from_secs(seconds));
+    use_variables(fixture, &caller, None).await;
+    let state = judge(fixture);
+
+    fixture.serving.collect_accesses().holders.is_running = Some(|_| false);
+    drop(fixture.serving.collect_accesses());
+    state
+}
+
+#[tokio::test]
+async fn only_a_known_job_may_exit_without_holding_the_stage() {
+    for (has_run_before, state) in [(true, None), (false, Some(ReaderState::Unconfirmed))] {
+        let mut fixture = make_edge();
+        fixture.publish();
+        if has_run_before {
+            run_process(&fixture, 1, 0).await;
+        }
+
+        begin_canary(&mut fixture);
+        run_process(&fixture, 2, 0).await;
+        assert_eq!(judge(&fixture), state);
+    }
+}
+
+#[tokio::test]
+async fn recycled_workers_soak_together_unless_they_exit_at_once() {
+    for (seconds, state) in [(6, ReaderState::Proven), (1, ReaderState::Trying)] {
+        let mut fixture = make_edge();
+        fixture.publish();
+        run_process(&fixture, 1, 6).await;
+        begin_canary(&mut fixture);
+        let staged = TypedKey::Staged { secret: fixture.first() };
+        let record = fixture.serving.view().as_ref().unwrap().state.staged(fixture.first()).unwrap().unwrap();
+        fixture.put(staged, StagedRecord { soak_ms: 15_000, ..record }.encode());
+        fixture.publish();
+
+        assert_eq!(run_process(&fixture, 2, seconds).await, Some(ReaderState::Trying));
+        for pid in 3..20 {
+            run_process(&fixture, pid, seconds).await;
+        }
+        assert_eq!(run_process(&fixture, 20, seconds).await, Some(state));
+    }
 }
 
 #[test]

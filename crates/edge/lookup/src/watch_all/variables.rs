@@ -261,6 +261,7 @@ impl VariableSet {
             problem: if is_failing { ReaderProblem::ReloadFailing } else { ReaderProblem::Unspecified },
             variables_left_out: Some(0),
             program: said.program,
+            has_candidate: self.tag().has_candidates(),
             connection: said.connection.filter(|_| is_library).cloned(),
         };
         serving.table.queue_report(reader, report);
