@@ -113,8 +113,8 @@ class _Follower:
     def restart_after_fork(self) -> None:
         if self.pid != os.getpid() and self in _followers:
             self._servers.close()
-            # A child may be a short task, so its exit says nothing about the values.
-            self._program = 0
+            # Children may be recycled workers, or short tasks, so they count as another program.
+            self._program = binascii.crc32(b"child", self._program)
             self._reset()
             self._start()
 

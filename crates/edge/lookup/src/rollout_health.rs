@@ -36,7 +36,7 @@ use crate::{
     LookupError, Serving,
     access::{
         Reader,
-        holders::{Moment, Run},
+        holders::{Lifetimes, Moment, Run},
     },
     prepare::Delivery,
 };
@@ -197,11 +197,14 @@ impl RolloutObservations {
         }
     }
 
-    fn list_uses(&self, soak: Duration) -> BTreeMap<ConsumerRef, BTreeMap<SecretId, CandidateUse>> {
+    fn list_uses(
+        &self,
+        soak: Duration,
+        lifetimes: &Lifetimes,
+    ) -> BTreeMap<ConsumerRef, BTreeMap<SecretId, CandidateUse>> {
         let mut uses = self.uses.clone();
-        for (consumer, secret, until) in self.early_exits.list_open(soak) {
-            let usage = uses.entry(consumer.clone()).or_default().entry(secret).or_default();
-            usage.in_doubt_until = usage.in_doubt_until.max(Some(until));
+        for ((consumer, secret), until) in self.early_exits.list_open(soak, lifetimes) {
+            uses.entry(consumer.clone()).or_default().entry(secret).or_default().in_doubt_until = Some(until);
         }
         uses
     }
@@ -295,7 +298,13 @@ impl Serving {
             }
 
             if needs_evidence {
-                to_gather.push((rollout, secrets, observed.list_uses(soak), stage, has_soaked));
+                to_gather.push((
+                    rollout,
+                    secrets,
+                    observed.list_uses(soak, &accesses.holders.lifetimes),
+                    stage,
+                    has_soaked,
+                ));
             }
         }
 

@@ -142,10 +142,14 @@ impl Lifetimes {
         self.0.get(&(consumer.clone(), program)).copied()
     }
 
-    /// Whether this process is likely to end within `time`. A forked child names no program, and counts as such.
+    /// Whether this process is likely to end within `time`.
     pub(crate) fn is_short_lived(&self, key: &Reader, holder: &Holder, time: Duration) -> bool {
-        let usual = key.consumer.as_ref().and_then(|consumer| self.find(consumer, holder.program));
-        key.origin.kind == ReaderKind::Requests && (holder.program == 0 || usual.is_some_and(|usual| usual < time))
+        key.consumer.as_ref().and_then(|consumer| self.find(consumer, holder.program)).is_some_and(|usual| usual < time)
+    }
+
+    /// Whether any program of the consumer has ended within `time`.
+    pub(crate) fn has_jobs(&self, consumer: &ConsumerRef, time: Duration) -> bool {
+        self.0.range((consumer.clone(), 0)..=(consumer.clone(), u64::MAX)).any(|(_, usual)| *usual < time)
     }
 }
 

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use types::{ConsumerRef, SecretId};
 
-use crate::access::holders::{LibraryRun, Run, RunState};
+use crate::access::holders::{LibraryRun, Lifetimes, Run, RunState};
 
 const EARLY_EXITS_MAX: u32 = 3;
 /// With a long soak time, ordinary deployments would otherwise look like early exits.
@@ -68,14 +68,26 @@ impl EarlyExits {
         (is_service && series.exits >= EARLY_EXITS_MAX).then(reason)
     }
 
-    /// Lists the open series, each with the time until which it may well continue.
-    pub(super) fn list_open(&self, soak: Duration) -> impl Iterator<Item = (&ConsumerRef, SecretId, Duration)> {
-        let open = self.0.iter().filter(|(_, series)| series.exits > 0);
-        open.map(move |((consumer, _, secret), series)| {
-            // A command line that has run only once may be somebody's script.
-            let is_suspect = series.is_service || series.exits > 1;
-            (consumer, *secret, if is_suspect { series.last_exit + soak.min(LONG_RUN_MAX) } else { Duration::ZERO })
-        })
+    /// Lists the consumers with early exits that no long run has followed, each with the time until which more may come.
+    pub(super) fn list_open(
+        &self,
+        soak: Duration,
+        lifetimes: &Lifetimes,
+    ) -> BTreeMap<(&ConsumerRef, SecretId), Duration> {
+        let long = soak.min(LONG_RUN_MAX);
+        let mut by_consumer = BTreeMap::<_, Vec<&Series>>::new();
+        for ((consumer, _, secret), series) in self.0.iter().filter(|(_, series)| series.exits > 0) {
+            by_consumer.entry((consumer, *secret)).or_default().push(series);
+        }
+
+        let mut open = BTreeMap::new();
+        for ((consumer, secret), all) in by_consumer {
+            // A command line that has run only once may be somebody's script, or a service with changing arguments.
+            let are_all_suspect = all.len() >= EARLY_EXITS_MAX as usize && !lifetimes.has_jobs(consumer, long);
+            let suspects = all.iter().filter(|series| are_all_suspect || series.is_service || series.exits > 1);
+            open.insert((consumer, secret), suspects.map(|series| series.last_exit + long).max().unwrap_or_default());
+        }
+        open
     }
 }
 

@@ -3,7 +3,7 @@
 //! | reader | counts as evidence that the candidate works once |
 //! |---|---|
 //! | `exec --on-change restart`, `render --watch`, a client library | every instance has reported success for the soak time, and runs |
-//! | short-lived processes with a library, such as recycled workers | they have done so together, one after another |
+//! | short-lived processes with a library, such as recycled workers | never. A crash looks like recycling, so they pass as untried |
 //! | plain `exec` | its process has lived for the soak time, and still runs |
 //! | gateway, Worker, a single `render` | a success is as old as the soak time, and no series of errors is open |
 //! | `WatchAll` | like the first or the third row, once it reports |
@@ -141,7 +141,7 @@ impl Soak {
         }
 
         let ongoing = history.succession.filter(|(_, last)| self.now.monotonic <= *last + SUCCESSION_GAP_MAX);
-        let together = ongoing.map(|(first, last)| self.judge(first, last));
+        let together = ongoing.map(|(first, last)| self.judge(first, last).min(ReaderState::Untried));
         together.max(Some(instances.slowest_successor?))
     }
 

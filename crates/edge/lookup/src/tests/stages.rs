@@ -193,9 +193,13 @@ fn early_service_exit_leaves_the_candidate_unconfirmed() {
 
 /// Reports, as a library does, that the caller runs with the present variables.
 async fn use_variables(fixture: &Fixture, caller: &Caller, connection: Option<&OpenConnection>) {
+    use_variables_as(fixture, caller, 1, connection).await;
+}
+
+async fn use_variables_as(fixture: &Fixture, caller: &Caller, program: u64, connection: Option<&OpenConnection>) {
     let watch = VariableWatch::new(fixture.lookup.clone(), caller.clone(), consumer("worker/web"), unbounded());
     let tag = Some(watch.authorize(true).await.unwrap().head.tag);
-    watch.record_use(VariablesUse { using: tag, received: tag, failure: None, program: 1, connection });
+    watch.record_use(VariablesUse { using: tag, received: tag, failure: None, program, connection });
     drop(fixture.serving.collect_accesses());
 }
 
@@ -217,6 +221,12 @@ async fn early_exit_holds_the_stage_beside_a_process_that_has_reloaded() {
     use_variables(&fixture, &crashing, None).await;
     assert_eq!(judge(&fixture), Some(ReaderState::Trying));
     assert_eq!(soak(&fixture), Some(ReaderState::Proven), "one exit may have another cause");
+
+    for (program, state) in [(3, ReaderState::Proven), (4, ReaderState::Trying)] {
+        use_variables_as(&fixture, &process(program, ReaderKind::Requests, None), program as u64, None).await;
+        assert_eq!(judge(&fixture), Some(state), "the third command line that exits is no longer taken for a script");
+    }
+    assert_eq!(soak(&fixture), Some(ReaderState::Proven));
 
     fixture.serving.collect_accesses().holders.is_running = Some(|_| false);
     assert_eq!(soak(&fixture), Some(ReaderState::Unconfirmed));
@@ -273,8 +283,8 @@ async fn only_a_known_job_may_exit_without_holding_the_stage() {
 }
 
 #[tokio::test]
-async fn recycled_workers_soak_together_unless_they_exit_at_once() {
-    for (seconds, state) in [(6, ReaderState::Proven), (1, ReaderState::Trying)] {
+async fn recycled_workers_pass_as_untried_unless_they_exit_at_once() {
+    for (seconds, state) in [(6, ReaderState::Untried), (1, ReaderState::Trying)] {
         let mut fixture = make_edge();
         fixture.publish();
         run_process(&fixture, 1, 6).await;

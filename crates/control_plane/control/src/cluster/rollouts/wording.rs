@@ -79,12 +79,15 @@ fn describe_obstacle(
                     format!("{reader} is not running with the new value of {secret} yet, or its command or check fails")
                 }
                 ReaderState::Unconfirmed => {
-                    format!("{reader} read the new value of {secret}, but has exited or shown no success")
+                    format!(
+                        "{reader} read the new value of {secret}, but has exited or shown no success. If it is a job that \
+                         has finished, use `rollout promote`"
+                    )
                 }
                 ReaderState::Untried => {
                     format!(
-                        "{reader} has only written {secret} to a file: give that file `on_change` or `check`. A Kubernetes \
-                         Secret needs `rollout promote`, or a plan that is not strict"
+                        "{reader} has only written {secret} to a file, or its processes are short-lived. Give that file \
+                         `on_change` or `check`. Anything else needs `rollout promote`, or a plan that is not strict"
                     )
                 }
                 ReaderState::Trying | ReaderState::ProvenOnce | ReaderState::Proven => {
@@ -137,7 +140,7 @@ pub(crate) fn describe_end(end: &RolloutEnd) -> String {
         RolloutEnd::Completed => "all stages were healthy".to_owned(),
         RolloutEnd::Untried { consumers } => {
             format!(
-                "no stage failed, but the value is untried by {}: it was only written to files",
+                "no stage failed, but the value is untried by {}: it was only written to files, or used by short-lived processes",
                 consumers.join(", ")
             )
         }
