@@ -469,7 +469,8 @@ async fn crash_loop_rolls_back_a_rollout_on_the_socket() {
 #[tokio::test(flavor = "multi_thread")]
 async fn load_waits_for_an_edge_that_is_down_beside_a_wrong_server() {
     let mut scenario = Scenario::prepare(1, 1).await;
-    let (control, edge) = (scenario.fleet.address("control-1"), scenario.fleet.address("edge-1"));
+    let control = scenario.fleet.address("control-1");
+    let edge = scenario.fleet.address("edge-1");
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     scenario.set("CINNABAR_EDGE", &format!("https://{control},https://{}", listener.local_addr().unwrap()));
     scenario.start();

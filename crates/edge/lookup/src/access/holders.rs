@@ -530,7 +530,7 @@ impl Holders {
         holder.last_seen = now.wall;
         holder.reported_at = now.monotonic;
         holder.program = if is_identified { report.program } else { 0 };
-        holder.connection = report.connection.filter(|_| reader.origin.pid.is_none());
+        holder.connection = if reader.origin.pid.is_none() { report.connection } else { None };
         holder.disconnected_at = None;
         holder.has_candidate = report.has_candidate;
 

@@ -140,9 +140,10 @@ impl Soak {
             });
         }
 
+        // It also counts between two processes. Otherwise a stage would find no reader there, and pass.
         let ongoing = history.succession.filter(|(_, last)| self.now.monotonic <= *last + SUCCESSION_GAP_MAX);
         let together = ongoing.map(|(first, last)| self.judge(first, last).min(ReaderState::Untried));
-        together.max(Some(instances.slowest_successor?))
+        together.max(instances.slowest_successor)
     }
 
     fn judge_consumer(

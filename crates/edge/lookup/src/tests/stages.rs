@@ -299,6 +299,7 @@ async fn recycled_workers_pass_as_untried_unless_they_exit_at_once() {
             run_process(&fixture, pid, seconds).await;
         }
         assert_eq!(run_process(&fixture, 20, seconds).await, Some(state));
+        assert_eq!(judge(&fixture), (state == ReaderState::Untried).then_some(state), "between two processes");
     }
 }
 

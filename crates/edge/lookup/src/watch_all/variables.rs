@@ -262,7 +262,7 @@ impl VariableSet {
             variables_left_out: Some(0),
             program: said.program,
             has_candidate: self.tag().has_candidates(),
-            connection: said.connection.filter(|_| is_library).cloned(),
+            connection: if is_library { said.connection.cloned() } else { None },
         };
         serving.table.queue_report(reader, report);
     }
