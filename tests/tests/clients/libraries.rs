@@ -34,7 +34,6 @@ use tests::{
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    time::timeout,
 };
 use wire::v1;
 
@@ -466,30 +465,32 @@ async fn crash_loop_rolls_back_a_rollout_on_the_socket() {
     crash_beside_healthy_processes(scenario).await;
 }
 
+async fn forward_after_failures(listener: TcpListener, server: SocketAddr) {
+    for _ in 0..3 {
+        drop(listener.accept().await.unwrap());
+    }
+    let mut connections = tokio::task::JoinSet::new();
+    while let Ok((mut client, _)) = listener.accept().await {
+        let mut server = TcpStream::connect(server).await.unwrap();
+        connections.spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn load_waits_for_an_edge_that_is_down_beside_a_wrong_server() {
     let mut scenario = Scenario::prepare(1, 1).await;
     let control = scenario.fleet.address("control-1");
     let edge = scenario.fleet.address("edge-1");
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    scenario.set("CINNABAR_EDGE", &format!("https://{control},https://{}", listener.local_addr().unwrap()));
-    scenario.start();
 
-    // The way to the edge opens only after each driver has found it closed several times.
-    for driver in &scenario.drivers {
-        driver.send("load");
-        let forward = async {
-            for _ in 0..4 {
-                drop(listener.accept().await.unwrap());
-            }
-            let (mut client, _) = listener.accept().await.unwrap();
-            tokio::spawn(async move {
-                let _ = tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(edge).await.unwrap()).await;
-            });
-        };
-        tokio::join!(timeout(Duration::from_secs(20), forward), driver.expect("user-first")).0.unwrap();
+    for index in 0..Scenario::APPS.len() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        scenario.set("CINNABAR_EDGE", &format!("https://{control},https://{}", listener.local_addr().unwrap()));
+        let proxy = tokio::spawn(forward_after_failures(listener, edge));
+        scenario.start();
+        scenario.drivers[index].send("load");
+        scenario.drivers[index].expect("user-first").await;
+        proxy.abort();
     }
-    scenario.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

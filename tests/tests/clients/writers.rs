@@ -100,12 +100,20 @@ impl Pair {
     }
 
     async fn wait_for_last_write(&self) {
-        until(self.app, async || {
-            let is_written = self.read_log("written").lines().count() == self.sent;
+        // Each write has its own time limit, because a burst of large ones keeps an unoptimised cluster busy for long.
+        for count in 1..=self.sent {
+            until(&format!("write {count} of {}", self.app), async || {
+                (self.read_log("written").lines().count() >= count).then_some(()).ok_or_else(|| self.read_log("errors"))
+            })
+            .await;
+        }
+
+        until(&format!("{} to read its last write", self.app), async || {
             let is_read = self.read_log("read").ends_with(&format!("password-{}\n", self.sent));
-            (is_written && is_read).then_some(()).ok_or_else(|| self.read_log("errors"))
+            is_read.then_some(()).ok_or_else(|| self.read_log("errors"))
         })
         .await;
+        assert_eq!(self.read_log("written").lines().count(), self.sent, "{}", self.app);
     }
 
     fn check_logs(&self) {
