@@ -82,6 +82,14 @@ pub(crate) struct UseReport {
 }
 
 impl UseReport {
+    /// Takes the place of an earlier report that was never applied, but keeps what only that one knows.
+    pub(super) fn replace(&mut self, earlier: Self) {
+        for (secret, holding) in earlier.values.into_iter().filter(|(secret, _)| self.kept.contains(secret)) {
+            self.tags.insert(holding.tag, earlier.tags[&holding.tag]);
+            self.values.push((secret, holding));
+        }
+    }
+
     /// Adds the values of a later report that `only_adds`, and keeps what this one says about the others.
     pub(super) fn add_delivery(&mut self, later: Self) {
         self.problem = later.problem;

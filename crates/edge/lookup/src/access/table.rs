@@ -174,13 +174,16 @@ impl AccessTable {
     }
 
     /// Queues a client's report of the values that it uses. If the queue is full, the report counts as lost.
-    pub(crate) fn queue_report(&self, reader: Reader, report: UseReport) {
+    pub(crate) fn queue_report(&self, reader: Reader, mut report: UseReport) {
         let mut reports = self.reports.lock();
         if report.only_adds
             && let Some(queued) = reports.get_mut(&reader)
         {
             queued.add_delivery(report);
         } else if reports.len() < WAITING_REPORTS_MAX || reports.contains_key(&reader) {
+            if let Some(earlier) = reports.remove(&reader) {
+                report.replace(earlier);
+            }
             reports.insert(reader, report);
         } else if !report.is_following {
             // A follower repeats its report.
