@@ -298,19 +298,16 @@ impl Serving {
             }
 
             if needs_evidence {
-                to_gather.push((
-                    rollout,
-                    secrets,
-                    observed.list_uses(soak, &accesses.holders.lifetimes),
-                    stage,
-                    has_soaked,
-                ));
+                let short_lived = observed.early_exits.name_short_lived();
+                let known = EdgeEvidence { stage, has_soaked, short_lived, ..EdgeEvidence::default() };
+                to_gather.push((rollout, secrets, observed.list_uses(soak, &accesses.holders.lifetimes), known));
             }
         }
 
-        for (rollout, secrets, uses, stage, has_soaked) in to_gather {
-            let found = evidence::gather(&view.state, &mut accesses.holders, &secrets, &uses, &watchers, now)?;
-            reports.evidence.insert(rollout, EdgeEvidence { stage, has_soaked, ..found });
+        for (rollout, secrets, uses, known) in to_gather {
+            let EdgeEvidence { readers, is_partial, .. } =
+                evidence::gather(&view.state, &mut accesses.holders, &secrets, &uses, &watchers, now)?;
+            reports.evidence.insert(rollout, EdgeEvidence { readers, is_partial, ..known });
         }
         Ok(reports)
     }

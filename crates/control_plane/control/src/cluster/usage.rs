@@ -92,6 +92,7 @@ fn parse_evidence(report: EvidenceReport) -> Result<BTreeMap<Position, EdgeEvide
             has_soaked: rollout.soaked,
             is_partial: rollout.partial,
             readers: BTreeMap::new(),
+            short_lived: rollout.short_lived.into_iter().collect(),
         };
 
         for reader in rollout.readers {

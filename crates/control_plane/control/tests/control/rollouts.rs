@@ -41,6 +41,7 @@ async fn report_until_applied(cluster: &Cluster, at: u64, edges: &[u64], health:
         state,
     }];
     let rollouts = vec![internal::RolloutEvidence {
+        short_lived: Vec::new(),
         rollout: health.rollout,
         stage: health.stage,
         soaked: true,

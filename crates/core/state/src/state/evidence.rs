@@ -87,6 +87,9 @@ pub struct EdgeEvidence {
     pub is_partial: bool,
     /// The state of each secret's readers, keyed by consumer as `KIND/NAME`.
     pub readers: BTreeMap<SecretId, BTreeMap<String, ReaderState>>,
+    /// The consumers with a job or a recycled worker that has exited with a candidate. That may have been a crash,
+    /// whatever their other processes show.
+    pub short_lived: BTreeSet<String>,
 }
 
 /// The current reports about one rollout.
@@ -283,6 +286,12 @@ impl Survey<'_> {
             return Err(pending);
         }
 
+        if record.plan.is_strict
+            && let Some((secret, (edge, consumer))) = self.secrets.first().zip(self.each_short_lived().next())
+        {
+            return Err(Obstacle::Reader(secret.id, consumer.clone(), edge.name.clone(), ReaderState::Untried));
+        }
+
         // Advancing past the last stage promotes the candidates, which needs complete evidence.
         let is_last = record.reach.stages.len() == record.plan.stages.len();
         if !is_last {
@@ -296,8 +305,15 @@ impl Survey<'_> {
         Ok(if untried.is_empty() { RolloutDecision::Advance } else { RolloutDecision::PromoteUntried(untried) })
     }
 
+    fn each_short_lived(&self) -> impl Iterator<Item = (&SurveyedEdge<'_>, &String)> {
+        let serving = self.edges.iter().filter(|edge| edge.stage.is_some() && edge.failed_consumer.is_none());
+        serving.flat_map(|edge| {
+            edge.report.into_iter().flat_map(|report| &report.short_lived).map(move |name| (edge, name))
+        })
+    }
+
     fn name_untried_consumers(&self) -> Vec<String> {
-        let mut consumers = BTreeSet::new();
+        let mut consumers = BTreeSet::from_iter(self.each_short_lived().map(|(_, consumer)| consumer));
         for secret in &self.secrets {
             let untried = secret.readers.iter().filter(|reader| reader.is_untried());
             consumers.extend(untried.map(|reader| &reader.consumer).filter(|name| !secret.is_proven_by(name, None)));

@@ -171,5 +171,6 @@ fn encode_evidence(rollout: Position, evidence: &EdgeEvidence) -> internal::Roll
     }
 
     let EdgeEvidence { stage, has_soaked: soaked, is_partial: partial, .. } = *evidence;
-    internal::RolloutEvidence { rollout: Some(rollout.into()), stage, soaked, partial, readers }
+    let short_lived = evidence.short_lived.iter().cloned().collect();
+    internal::RolloutEvidence { rollout: Some(rollout.into()), stage, soaked, partial, readers, short_lived }
 }

@@ -7,9 +7,13 @@
 //! started with the candidate.
 //!
 //! A program with a library may have had no long run, because it is new. Its early exits cannot fail the candidate, but
-//! they hold the stage, unless the program is known as a short job.
+//! they hold the stage. For a program that is known as a short job, that applies only to runs that are much shorter than
+//! usual. Its other exits may still be crashes, so its consumer is reported as short-lived.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use types::{ConsumerRef, SecretId};
 
@@ -18,10 +22,16 @@ use crate::access::holders::{LibraryRun, Lifetimes, Run, RunState};
 const EARLY_EXITS_MAX: u32 = 3;
 /// With a long soak time, ordinary deployments would otherwise look like early exits.
 const LONG_RUN_MAX: Duration = Duration::from_secs(600);
+/// The run times of quicker jobs are too imprecise to compare.
+const COMPARABLE_JOB_MIN: Duration = Duration::from_secs(2);
+/// A job exits early if its usual run is this many times as long.
+const JOB_SPEEDUP_MAX: u32 = 4;
 
-/// Has an entry for each program that is a service, or may be one.
 #[derive(Default)]
-pub(super) struct EarlyExits(BTreeMap<(ConsumerRef, u64, SecretId), Series>);
+pub(super) struct EarlyExits {
+    series: BTreeMap<(ConsumerRef, u64, SecretId), Series>,
+    short_lived: BTreeSet<ConsumerRef>,
+}
 
 #[derive(Default)]
 struct Series {
@@ -37,25 +47,34 @@ impl EarlyExits {
     pub(super) fn add(&mut self, run: &Run, has_candidate: bool, soak: Duration) -> Option<String> {
         let key = (run.consumer.clone(), run.program, run.secret);
         let long = soak.min(LONG_RUN_MAX);
-        let is_long = run.until.saturating_sub(run.started) >= long;
+        let lifetime = run.until.saturating_sub(run.started);
+        let mut is_long = lifetime >= long;
 
         if !has_candidate {
             if is_long {
-                self.0.entry(key).or_default().is_service = true;
+                self.series.entry(key).or_default().is_service = true;
             } else if run.state == RunState::Exited {
                 // The program also exits early with the old value, so the cause is elsewhere.
-                self.0.remove(&key);
+                self.series.remove(&key);
             }
             return None;
         }
 
-        if let Some(LibraryRun { usual_lifetime, .. }) = run.library
-            && usual_lifetime.is_none_or(|usual| usual >= long)
-        {
-            self.0.entry(key.clone()).or_default().is_service |= usual_lifetime.is_some();
+        if let Some(LibraryRun { usual_lifetime, .. }) = run.library {
+            let series = self.series.entry(key.clone()).or_default();
+            series.is_service |= usual_lifetime.is_some_and(|usual| usual >= long);
+
+            if !series.is_service
+                && let Some(usual) = usual_lifetime
+            {
+                if !is_long && run.state == RunState::Exited {
+                    self.short_lived.insert(run.consumer.clone());
+                }
+                is_long = usual < COMPARABLE_JOB_MIN || lifetime >= usual / JOB_SPEEDUP_MAX;
+            }
         }
 
-        let series = self.0.get_mut(&key)?;
+        let series = self.series.get_mut(&key)?;
         let is_service = series.is_service;
         let is_reload = run.library.is_some_and(|library| library.is_reload);
         if is_long && !is_reload {
@@ -68,6 +87,10 @@ impl EarlyExits {
         (is_service && series.exits >= EARLY_EXITS_MAX).then(reason)
     }
 
+    pub(super) fn name_short_lived(&self) -> BTreeSet<String> {
+        self.short_lived.iter().map(ToString::to_string).collect()
+    }
+
     /// Lists the consumers with early exits that no long run has followed, each with the time until which more may come.
     pub(super) fn list_open(
         &self,
@@ -76,7 +99,7 @@ impl EarlyExits {
     ) -> BTreeMap<(&ConsumerRef, SecretId), Duration> {
         let long = soak.min(LONG_RUN_MAX);
         let mut by_consumer = BTreeMap::<_, Vec<&Series>>::new();
-        for ((consumer, _, secret), series) in self.0.iter().filter(|(_, series)| series.exits > 0) {
+        for ((consumer, _, secret), series) in self.series.iter().filter(|(_, series)| series.exits > 0) {
             by_consumer.entry((consumer, *secret)).or_default().push(series);
         }
 
@@ -106,30 +129,32 @@ mod tests {
 
     const OLD: bool = false;
     const NEW: bool = true;
+    const SOAK: Duration = Duration::from_secs(60);
 
-    /// Each run is (has the candidate, start, end, state), in seconds. The soak time is a minute.
+    /// Each run is (has the candidate, start, end, state), in seconds.
     fn fails(runs: &[(bool, u64, u64, RunState)]) -> bool {
         fails_if(runs, None)
     }
 
     fn fails_if(runs: &[(bool, u64, u64, RunState)], library: Option<LibraryRun>) -> bool {
-        let account = AccountId::from_bytes([1; 16]);
-        let consumer = ConsumerRef { account, kind: ConsumerKind::Worker, name: "web".parse().unwrap() };
-
         let mut exits = EarlyExits::default();
         runs.iter().any(|&(has_candidate, started, until, state)| {
-            let run = Run {
-                consumer: consumer.clone(),
-                program: 1,
-                secret: SecretId::from_bytes([2; 16]),
-                tag: 0,
-                started: Duration::from_secs(started),
-                until: Duration::from_secs(until),
-                state,
-                library,
-            };
-            exits.add(&run, has_candidate, Duration::from_secs(60)).is_some()
+            exits.add(&make_run(started, until, state, library), has_candidate, SOAK).is_some()
         })
+    }
+
+    fn make_run(started: u64, until: u64, state: RunState, library: Option<LibraryRun>) -> Run {
+        let account = AccountId::from_bytes([1; 16]);
+        Run {
+            consumer: ConsumerRef { account, kind: ConsumerKind::Worker, name: "web".parse().unwrap() },
+            program: 1,
+            secret: SecretId::from_bytes([2; 16]),
+            tag: 0,
+            started: Duration::from_secs(started),
+            until: Duration::from_secs(until),
+            state,
+            library,
+        }
     }
 
     #[test]
@@ -150,5 +175,23 @@ mod tests {
         assert!(fails_if(&[first, second, third], library(Some(60))), "its last process ran long");
         assert!(!fails_if(&[first, second, third], library(Some(5))), "a job");
         assert!(!fails_if(&[first, second, third], library(None)), "it may be a job");
+    }
+
+    #[test]
+    fn job_holds_the_stage_only_while_it_exits_much_sooner_than_usual() {
+        let is_held = |usual: u64, runs: &[(u64, u64)]| {
+            let library = Some(LibraryRun { is_reload: false, usual_lifetime: Some(Duration::from_secs(usual)) });
+            let mut exits = EarlyExits::default();
+            for &(started, until) in runs {
+                assert_eq!(exits.add(&make_run(started, until, Exited, library), NEW, SOAK), None);
+            }
+            assert_eq!(exits.name_short_lived(), ["worker/web".to_owned()].into());
+            exits.list_open(SOAK, &Lifetimes::default()).values().any(|until| !until.is_zero())
+        };
+
+        assert!(is_held(20, &[(0, 1), (2, 3), (4, 5)]));
+        assert!(!is_held(20, &[(0, 1)]), "one exit may have another cause");
+        assert!(!is_held(20, &[(0, 1), (2, 3), (4, 14)]), "a later run has worked");
+        assert!(!is_held(1, &[(0, 0), (2, 2), (4, 4)]), "it is always quick");
     }
 }

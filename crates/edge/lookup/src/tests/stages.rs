@@ -279,12 +279,15 @@ async fn only_a_known_job_may_exit_without_holding_the_stage() {
         begin_canary(&mut fixture);
         run_process(&fixture, 2, 0).await;
         assert_eq!(judge(&fixture), state);
+        let short_lived = &fixture.serving.evaluate_rollouts().unwrap().evidence[&at(2)].short_lived;
+        assert_eq!(short_lived.contains("worker/web"), has_run_before);
     }
 }
 
 #[tokio::test]
 async fn recycled_workers_pass_as_untried_unless_they_exit_at_once() {
-    for (seconds, state) in [(6, ReaderState::Untried), (1, ReaderState::Trying)] {
+    let working = (6, ReaderState::Untried, ReaderState::Untried);
+    for (seconds, state, between) in [working, (1, ReaderState::Trying, ReaderState::Unconfirmed)] {
         let mut fixture = make_edge();
         fixture.publish();
         run_process(&fixture, 1, 6).await;
@@ -299,7 +302,7 @@ async fn recycled_workers_pass_as_untried_unless_they_exit_at_once() {
             run_process(&fixture, pid, seconds).await;
         }
         assert_eq!(run_process(&fixture, 20, seconds).await, Some(state));
-        assert_eq!(judge(&fixture), (state == ReaderState::Untried).then_some(state), "between two processes");
+        assert_eq!(judge(&fixture), Some(between), "between two processes");
     }
 }
 

@@ -17,6 +17,7 @@ struct RolloutFixture {
     id: Position,
     readers: BTreeMap<(u64, &'static str, &'static str), ReaderState>,
     dead: Vec<u64>,
+    short_lived: Vec<usize>,
 }
 
 impl RolloutFixture {
@@ -31,7 +32,13 @@ impl RolloutFixture {
             .result
             .unwrap();
 
-        Self { id: start(&mut fixture, names, plan), fixture, readers: BTreeMap::new(), dead: Vec::new() }
+        Self {
+            id: start(&mut fixture, names, plan),
+            fixture,
+            readers: BTreeMap::new(),
+            dead: Vec::new(),
+            short_lived: Vec::new(),
+        }
     }
 
     fn set(&mut self, edges: &[u64], name: &'static str, state: ReaderState) {
@@ -47,6 +54,9 @@ impl RolloutFixture {
             vec![EdgeEvidence { stage: record.reach.stage(), has_soaked: true, ..EdgeEvidence::default() }; 12];
         for ((edge, name, consumer), state) in &self.readers {
             reports[*edge as usize].readers.entry(secret(name)).or_default().insert((*consumer).to_owned(), *state);
+        }
+        for edge in &self.short_lived {
+            reports[*edge].short_lived.insert("worker/web".to_owned());
         }
 
         let edges = (0..)
@@ -136,6 +146,19 @@ fn untried_file_is_named_and_blocks_only_a_strict_plan() {
     let mut test = RolloutFixture::start(&["KEY"], RolloutPlan { is_strict: true, ..plan(&[canary()]) });
     test.set(&[2], "KEY", Untried);
     assert!(matches!(test.step(), Err(Obstacle::Reader(.., Untried))));
+}
+
+#[test]
+fn short_lived_processes_are_named_even_beside_a_healthy_one() {
+    for is_strict in [false, true] {
+        let mut test = RolloutFixture::start(&["KEY"], RolloutPlan { is_strict, ..plan(&[canary()]) });
+        test.set(&[2], "KEY", Proven);
+        test.short_lived = vec![2];
+        match test.step() {
+            Err(obstacle) => assert!(is_strict && matches!(obstacle, Obstacle::Reader(.., Untried))),
+            Ok(next) => assert!(!is_strict && next == RolloutDecision::PromoteUntried(vec!["worker/web".to_owned()])),
+        }
+    }
 }
 
 #[test]
