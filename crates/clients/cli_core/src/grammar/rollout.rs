@@ -96,7 +96,7 @@ pub struct PlanArgs {
     /// Advance even if this many edges have not reported. Failures on those edges go undetected. Defaults to 0
     #[arg(long, value_name = "N", requires = "stages")]
     pub silent_edges: Option<u32>,
-    /// Do not advance while a consumer only has the value in a file without `on_change` or `check`
+    /// Do not advance past an untried consumer: a file without `on_change` or `check`, or short-lived processes
     #[arg(long, requires = "stages")]
     pub strict: bool,
 }

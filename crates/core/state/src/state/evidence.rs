@@ -111,6 +111,8 @@ pub enum Obstacle {
     Silent(Vec<NodeName>),
     /// This consumer on this edge has yet to show that the secret works.
     Reader(SecretId, String, NodeName, ReaderState),
+    /// Processes of this consumer on this edge have exited with the candidates before the soak time.
+    EarlyExits(String, NodeName),
     /// This consumer uses the secret only on edges that no stage includes.
     OutsidePlan(SecretId, String),
     /// The secret has no known reader. The listed edges have not reported, so they may have one.
@@ -237,7 +239,12 @@ impl SurveyedSecret<'_> {
     }
 
     fn obstacle_for(&self, reader: &SurveyedReader<'_>) -> Obstacle {
-        Obstacle::Reader(self.id, reader.consumer.clone(), reader.edge.name.clone(), reader.state)
+        let consumer = reader.consumer.clone();
+        let edge = reader.edge.name.clone();
+        if reader.edge.report.is_some_and(|report| report.short_lived.contains(&consumer)) {
+            return Obstacle::EarlyExits(consumer, edge);
+        }
+        Obstacle::Reader(self.id, consumer, edge, reader.state)
     }
 }
 
@@ -287,9 +294,9 @@ impl Survey<'_> {
         }
 
         if record.plan.is_strict
-            && let Some((secret, (edge, consumer))) = self.secrets.first().zip(self.each_short_lived().next())
+            && let Some((edge, consumer)) = self.each_short_lived().next()
         {
-            return Err(Obstacle::Reader(secret.id, consumer.clone(), edge.name.clone(), ReaderState::Untried));
+            return Err(Obstacle::EarlyExits(consumer.clone(), edge.name.clone()));
         }
 
         // Advancing past the last stage promotes the candidates, which needs complete evidence.

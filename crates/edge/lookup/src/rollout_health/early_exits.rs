@@ -8,7 +8,7 @@
 //!
 //! A program with a library may have had no long run, because it is new. Its early exits cannot fail the candidate, but
 //! they hold the stage. For a program that is known as a short job, that applies only to runs that are much shorter than
-//! usual. Its other exits may still be crashes, so its consumer is reported as short-lived.
+//! usual. Any exit of such a program may still be a crash, so its consumer is reported as short-lived.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -64,12 +64,12 @@ impl EarlyExits {
             let series = self.series.entry(key.clone()).or_default();
             series.is_service |= usual_lifetime.is_some_and(|usual| usual >= long);
 
+            if !series.is_service && !is_long && run.state == RunState::Exited {
+                self.short_lived.insert(run.consumer.clone());
+            }
             if !series.is_service
                 && let Some(usual) = usual_lifetime
             {
-                if !is_long && run.state == RunState::Exited {
-                    self.short_lived.insert(run.consumer.clone());
-                }
                 is_long = usual < COMPARABLE_JOB_MIN || lifetime >= usual / JOB_SPEEDUP_MAX;
             }
         }

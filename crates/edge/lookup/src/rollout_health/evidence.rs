@@ -176,7 +176,8 @@ impl Soak {
         let slowest = find_slower(instances.slowest_follower, self.judge_successors(instances, history));
         let state = slowest.or(instances.best.max(tried).min(Some(at_most)));
         let is_in_doubt = usage.in_doubt_until.is_some_and(|until| self.now.monotonic < until);
-        let state = if is_in_doubt { state.min(Some(ReaderState::Trying)) } else { state };
+        // Unlike `Unconfirmed`, this holds the stage even if the consumer works on another edge.
+        let state = if is_in_doubt { Some(ReaderState::Trying) } else { state };
         if instances.has_untried_file { state.min(Some(ReaderState::Untried)) } else { state }
     }
 }

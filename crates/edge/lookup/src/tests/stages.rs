@@ -280,14 +280,14 @@ async fn only_a_known_job_may_exit_without_holding_the_stage() {
         run_process(&fixture, 2, 0).await;
         assert_eq!(judge(&fixture), state);
         let short_lived = &fixture.serving.evaluate_rollouts().unwrap().evidence[&at(2)].short_lived;
-        assert_eq!(short_lived.contains("worker/web"), has_run_before);
+        assert!(short_lived.contains("worker/web"));
     }
 }
 
 #[tokio::test]
 async fn recycled_workers_pass_as_untried_unless_they_exit_at_once() {
     let working = (6, ReaderState::Untried, ReaderState::Untried);
-    for (seconds, state, between) in [working, (1, ReaderState::Trying, ReaderState::Unconfirmed)] {
+    for (seconds, state, between) in [working, (1, ReaderState::Trying, ReaderState::Trying)] {
         let mut fixture = make_edge();
         fixture.publish();
         run_process(&fixture, 1, 6).await;

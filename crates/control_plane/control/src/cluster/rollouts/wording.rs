@@ -86,14 +86,20 @@ fn describe_obstacle(
                 }
                 ReaderState::Untried => {
                     format!(
-                        "{reader} has only written {secret} to a file, or its processes are short-lived. Give that file \
-                         `on_change` or `check`. Anything else needs `rollout promote`, or a plan that is not strict"
+                        "{reader} has only written {secret} to a file. Give that file `on_change` or `check`, or use \
+                         `rollout promote`"
                     )
                 }
                 ReaderState::Trying | ReaderState::ProvenOnce | ReaderState::Proven => {
                     format!("{reader} is still trying the new value of {secret}")
                 }
             }
+        }
+        Obstacle::EarlyExits(consumer, edge) => {
+            format!(
+                "processes of {consumer} on {edge} have ended soon after getting the new value. Check its log: if they have crashed, \
+                 use `rollout abort`. If they are jobs that have finished, use `rollout promote`"
+            )
         }
         Obstacle::OutsidePlan(secret, consumer) => {
             format!(

@@ -155,7 +155,7 @@ fn short_lived_processes_are_named_even_beside_a_healthy_one() {
         test.set(&[2], "KEY", Proven);
         test.short_lived = vec![2];
         match test.step() {
-            Err(obstacle) => assert!(is_strict && matches!(obstacle, Obstacle::Reader(.., Untried))),
+            Err(obstacle) => assert!(is_strict && matches!(obstacle, Obstacle::EarlyExits(..))),
             Ok(next) => assert!(!is_strict && next == RolloutDecision::PromoteUntried(vec!["worker/web".to_owned()])),
         }
     }
