@@ -12,6 +12,7 @@ mod cluster;
 mod connection_line;
 mod consumers;
 mod contexts;
+mod cursor_file;
 mod dashboard;
 mod deletion;
 mod doctor;
@@ -26,8 +27,10 @@ mod keys;
 mod levels;
 mod login;
 mod nodes;
+mod notify;
 mod ownership;
 mod progress;
+mod proposals;
 mod quotas;
 mod readers;
 pub(crate) mod recovery;
@@ -49,7 +52,14 @@ use futures::future::LocalBoxFuture;
 
 /// Runs an operator command. Fails for a command that the binary should have dispatched to another crate.
 pub fn run(global: &Global, command: Command) -> LocalBoxFuture<'_, Result<(), Failure>> {
-    Session::run(global, async move |session| dispatch_command(session, command).await)
+    Session::run(global, async move |session| {
+        // To the command, a proposal is a change that has failed, so it has stopped there.
+        let result = dispatch_command(session, command).await;
+        match session.proposed.get() {
+            Some(id) => proposals::report_saved(session, id).await,
+            None => result,
+        }
+    })
 }
 
 async fn dispatch_command(session: &Session, command: Command) -> Result<(), Failure> {
@@ -65,6 +75,8 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Account(command) => accounts::run(session, command).await,
         Command::App(command) => Box::pin(apps::run(session, command)).await,
         Command::Environment(command) => environments::run(session, command).await,
+        Command::Proposal(command) => proposals::run(session, command).await,
+        Command::Notify(arguments) => Box::pin(notify::run(session, arguments)).await,
         Command::Audit(AuditCommand::List(arguments)) => audit::list(session, arguments).await,
         Command::Audit(AuditCommand::Export(arguments)) => audit::export(session, arguments).await,
         Command::Store(command) => stores::run(session, command).await,

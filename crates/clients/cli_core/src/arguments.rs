@@ -13,7 +13,7 @@ use clap::{
 
 use crate::{
     Cli, ExecArgs, Failure, GetArgs, Global, RenderArgs, ServerCommand, empty_arguments::reject_empty_arguments,
-    overview::group_commands, secret_paths::respell_secret,
+    overview::group_commands, proposing::check_can_propose, secret_paths::respell_secret,
 };
 
 /// Shown when the user may have passed a value as an argument.
@@ -46,6 +46,9 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
     ),
     ("", &["offboard"], "use `cinnabar access offboard PERSON`"),
     ("", &["keeper", "unseal"], "nodes unseal automatically: see `cinnabar server keeper --help`"),
+    ("", &["approve", "reject", "propose"], "add --propose to a change, and see `cinnabar proposal --help`"),
+    ("proposal", &["list"], "`cinnabar proposal show` lists the proposals"),
+    ("proposal", &["create"], "add --propose to the command that makes the change"),
     ("", &["health"], "`cinnabar doctor` checks the cluster's health"),
     ("", &["upgrade"], "install the new version and restart each node, then see `cinnabar cluster level`"),
     ("", &["version"], "use `cinnabar --version`"),
@@ -131,6 +134,7 @@ impl Cli {
         let mut grammar = ignore_empty_variables(grammar);
         let mut matches = grammar.try_get_matches_from_mut(arguments)?;
         reject_empty_arguments(&grammar, &matches)?;
+        check_can_propose(&matches)?;
 
         Self::from_arg_matches_mut(&mut matches)
     }

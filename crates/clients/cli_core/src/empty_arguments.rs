@@ -7,8 +7,8 @@
 use clap::{ArgMatches, Command, Error, error::ErrorKind, parser::ValueSource};
 
 /// The options for which an empty string has a meaning, or is harmless.
-const MAY_BE_EMPTY: [&str; 8] =
-    ["comment", "cursor", "identifying-claim", "message", "plain", "reason", "redirect-uri", "search"];
+const MAY_BE_EMPTY: [&str; 9] =
+    ["comment", "cursor", "identifying-claim", "message", "plain", "propose", "reason", "redirect-uri", "search"];
 
 pub(crate) fn reject_empty_arguments(command: &Command, matches: &ArgMatches) -> Result<(), Error> {
     for argument in command.get_arguments() {

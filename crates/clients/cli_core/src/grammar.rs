@@ -17,6 +17,8 @@ mod keeper;
 mod key;
 mod level;
 mod nodes;
+mod notify;
+mod proposal;
 mod roles;
 mod rollout;
 mod rotator;
@@ -45,13 +47,15 @@ pub use apply::ApplyArgs;
 pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify};
 pub use backup::{BackupCommand, BackupRecover, BackupRestore, BackupSave, BackupVerify, FromData};
 pub use cluster::{CaCommand, ClusterCommand, ClusterInit, TakeOver};
-pub use environment::{EnvironmentCommand, EnvironmentSet, PlaceArgs};
+pub use environment::{EnvironmentCommand, EnvironmentProtect, EnvironmentSet, PlaceArgs};
 pub use exec::{EdgeArgs, ExecArgs, NameArgs, OnChange, RenderArgs};
 pub use issuers::{IssuerCommand, IssuerCreate, IssuerOptions, LoginArgs, RuleCommand, RuleCreate};
 pub use keeper::{KeeperCommand, KeeperPkcs11};
 pub use key::{DomainCommand, KeyCommand, KeySettings, RotateCommand, RotateKek, RotateRecovery, RotateRoot};
 pub use level::{LevelArgs, LevelCommand};
 pub use nodes::{JoinTokenCommand, NodeCommand, NodeKind};
+pub use notify::{EventKind, NotifyArgs};
+pub use proposal::ProposalCommand;
 pub use roles::{Permission, RoleCommand, TokenCommand};
 pub use rollout::{PlanArgs, RolloutCommand, StagingArgs, SteerArgs};
 pub use rotator::{RotatorCommand, RotatorRunArgs};
@@ -110,6 +114,9 @@ pub struct Global {
     /// Reach the cluster through this HTTP proxy instead of the context's; `none` connects directly. Nodes never use it
     #[arg(long, global = true, env = "CINNABAR_PROXY", hide_env_values = true, value_name = "URL")]
     pub proxy: Option<String>,
+    /// Save the change as a proposal for a protected environment. `--propose=NOTE` adds a note for the approvers
+    #[arg(long, global = true, value_name = "NOTE", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+    pub propose: Option<String>,
 }
 
 /// The format of results on stdout.
@@ -144,6 +151,14 @@ pub enum Command {
     /// Keep production's secrets from the edges of staging
     #[command(subcommand)]
     Environment(EnvironmentCommand),
+    /// Review, approve and reject changes to protected environments
+    #[command(subcommand)]
+    Proposal(ProposalCommand),
+    /// Send notices of changes, proposals and failures to chat, a webhook or a command.
+    ///
+    /// Keeps running, and retries each notice until it is delivered. Without a receiver, prints each as a line of JSON.
+    /// See docs/guides/notices.md.
+    Notify(NotifyArgs),
     /// Create, update, import, roll back and delete secrets
     #[command(subcommand)]
     Secret(SecretCommand),

@@ -26,6 +26,7 @@ mod output;
 mod overview;
 mod pages;
 mod prompt;
+mod proposing;
 mod saved_backup;
 mod secret_paths;
 mod session;
@@ -45,14 +46,15 @@ pub use grammar::{
     AuditList, AuditVerify, BackupCommand, BackupRecover, BackupRestore, BackupSave, BackupVerify, BindArgs,
     BindingsArgs, CaCommand, Cli, ClusterCommand, ClusterInit, Command, ConfigCommand, ConsumerCommand,
     ConsumerGrantCommand, ConsumerTokenCommand, ContextCommand, ControlArgs, DevArgs, DomainCommand, EdgeArgs,
-    EnvironmentCommand, EnvironmentSet, ExecArgs, FieldArgs, FileArgs, FileForm, Format, FromData, GatewayArgs,
-    GetArgs, Global, ImportArgs, InitArgs, IssuerCommand, IssuerCreate, IssuerOptions, JoinArgs, JoinTokenCommand,
-    KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings, LevelArgs, LevelCommand, LoginArgs, LookupArgs, MachineArgs,
-    NameArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, PlaceArgs, PlanArgs, QuotaCommand, QuotaSet,
-    References, RemoteArgs, RenderArgs, ReviewArgs, RoleCommand, RollbackTarget, RolloutCommand, RotateCommand,
-    RotateKek, RotateRecovery, RotateRoot, RotatorCommand, RotatorRunArgs, RuleCommand, RuleCreate, SecretArgs,
-    SecretCommand, SecretsStoreCommand, ServerArgs, ServerCommand, SourceArgs, StagingArgs, SteerArgs, StoreCommand,
-    TakeOver, TokenCommand, TreeArgs, UnbindArgs, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
+    EnvironmentCommand, EnvironmentProtect, EnvironmentSet, EventKind, ExecArgs, FieldArgs, FileArgs, FileForm, Format,
+    FromData, GatewayArgs, GetArgs, Global, ImportArgs, InitArgs, IssuerCommand, IssuerCreate, IssuerOptions, JoinArgs,
+    JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings, LevelArgs, LevelCommand, LoginArgs,
+    LookupArgs, MachineArgs, NameArgs, NodeCommand, NodeKind, NotifyArgs, OnChange, PageArgs, Permission, PlaceArgs,
+    PlanArgs, ProposalCommand, QuotaCommand, QuotaSet, References, RemoteArgs, RenderArgs, ReviewArgs, RoleCommand,
+    RollbackTarget, RolloutCommand, RotateCommand, RotateKek, RotateRecovery, RotateRoot, RotatorCommand,
+    RotatorRunArgs, RuleCommand, RuleCreate, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, ServerCommand,
+    SourceArgs, StagingArgs, SteerArgs, StoreCommand, TakeOver, TokenCommand, TreeArgs, UnbindArgs, UsageArgs,
+    ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use near_names::suggest_near_names;

@@ -9,7 +9,7 @@ use crate::Cli;
 /// Every visible command belongs to one of these groups. clap itself can group only options.
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Get started", &["init", "join", "app", "dev"]),
-    ("Manage secrets", &["secret", "store", "consumer", "rollout", "rotator"]),
+    ("Manage secrets", &["secret", "store", "consumer", "rollout", "proposal", "rotator", "notify"]),
     ("Use secrets", &["exec", "render", "get", "worker"]),
     ("Control access", &["apply", "access", "environment", "role", "token", "issuer", "account", "audit"]),
     ("Operate the cluster", &["status", "doctor", "backup", "node", "cluster", "key", "server"]),

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -60,6 +60,8 @@ pub struct Session {
     pub changed: Arc<AtomicBool>,
     /// The time until the token expires. Stays zero until a control node reports that it expires soon.
     pub token_expires_in_ms: Arc<AtomicU64>,
+    /// The id of the proposal that `--propose` has saved.
+    pub proposed: Arc<OnceLock<String>>,
     /// Whether the session belongs to a command that keeps running.
     is_lasting: bool,
 }
@@ -149,7 +151,16 @@ impl Session {
             out: Output::new(global),
             changed: Arc::default(),
             token_expires_in_ms: Arc::default(),
+            proposed: Arc::default(),
             is_lasting: false,
+        }
+    }
+
+    /// Fails if `--propose` was given. Call this before the first of several changes, which `what` describes.
+    pub fn forbid_proposal(&self, what: &str) -> Result<(), Failure> {
+        match self.global.propose {
+            Some(_) => Err(Failure::usage(format!("a proposal holds one change, but {what}. Nothing was done"))),
+            None => Ok(()),
         }
     }
 
@@ -212,6 +223,10 @@ impl Session {
         let addresses = if is_direct { vec![context.control.clone()] } else { context.addresses() };
         let config = self.configure_learning(&context, addresses, token)?;
         let config = self.with_retries_until_timeout(config, format!("the control node of context {name}"));
+        let config = match &self.global.propose {
+            Some(note) => config.propose(note.clone(), self.proposed.clone()),
+            None => config,
+        };
         Ok(config.changes_seen(self.changed.clone()).expiry_seen(self.token_expires_in_ms.clone()))
     }
 

@@ -92,6 +92,9 @@ struct Target {
 
 impl Target {
     fn choose_path(self) -> PathAndQuery {
+        if let Some(proposal) = self.requirement.filter(|requirement| requirement.path.is_empty()) {
+            return proposal.name_call(self.path).parse().unwrap_or_else(|_| PathAndQuery::from_static("/"));
+        }
         PathAndQuery::from_static(match self.requirement.map_or(self.path, |requirement| requirement.path) {
             // Kept for the upgrade from 0.4.0. Its nodes know only these names, and clients are upgraded first.
             v1::SaveBackupRequest::PATH => "/cinnabar.v1.Snapshots/Save",
@@ -141,7 +144,8 @@ impl Client {
         policy: CallPolicy,
         request: Vec<u8>,
     ) -> Sending<'_> {
-        let target = Target { path, requirement: Requirement::find(call, &request) };
+        let requirement = Requirement::find(call, &request).or(self.is_proposing().then_some(Requirement::PROPOSAL));
+        let target = Target { path, requirement };
         let send = move |channel, request| async move {
             let response = prepare(channel).await?.unary(request, target.choose_path(), ByteCodec).await;
             response.map_err(|status| target.explain_status(status))

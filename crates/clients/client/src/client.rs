@@ -22,7 +22,7 @@ use wire::{ErrorKind, PublicError, REQUEST_ID_METADATA};
 
 use crate::{
     ClientError, Config, ConfigError, Retries, Token,
-    config::{Patience, ReaderLabel, Remote, WarningHandler},
+    config::{Patience, Proposing, ReaderLabel, Remote, WarningHandler},
     connect::{self, Route, Routes},
     contact::Contact,
     error::{deadline_exceeded, to_public_error},
@@ -51,6 +51,7 @@ struct Shared {
     retries: Retries,
     patience: Option<Patience>,
     changes_seen: Option<Arc<AtomicBool>>,
+    proposing: Option<Proposing>,
     on_warning: Option<WarningHandler>,
 }
 
@@ -173,6 +174,7 @@ impl Client {
         let reader = config.reader.clone();
         let patience = config.patience.clone();
         let changes_seen = config.changes_seen.clone();
+        let proposing = config.proposing.clone();
         let on_warning = config.on_warning.clone();
         let remote = config.remote.clone();
         let poll_interval = config.trust_asked_every;
@@ -180,8 +182,18 @@ impl Client {
         let contact = Contact::new(config)?;
         let current = AtomicUsize::new(0);
         let turn = AtomicUsize::new(0);
-        let shared =
-            Arc::new(Shared { contact, current, turn, remote, reader, retries, patience, changes_seen, on_warning });
+        let shared = Arc::new(Shared {
+            contact,
+            current,
+            turn,
+            remote,
+            reader,
+            retries,
+            patience,
+            changes_seen,
+            proposing,
+            on_warning,
+        });
         let client = Self::from_parts(shared, timeout, token.clone());
 
         if let Some(poll_interval) = poll_interval {
@@ -231,6 +243,10 @@ impl Client {
     #[must_use]
     pub fn expect_effects(&self, effects: u64) -> Self {
         Self { expected_effects: Some(effects), ..self.clone() }
+    }
+
+    pub(crate) fn is_proposing(&self) -> bool {
+        self.shared.proposing.is_some()
     }
 
     pub(crate) fn remote(&self) -> Option<&Remote> {
@@ -309,6 +325,12 @@ impl Client {
 
             if error.reason == wire::reason::POSITION_LOST {
                 self.forget_position();
+            }
+
+            if error.reason == wire::reason::PROPOSED
+                && let Some((proposing, id)) = self.shared.proposing.as_ref().zip(error.argument("proposal"))
+            {
+                proposing.saved.get_or_init(|| id.to_owned());
             }
 
             // If this attempt was slow, double the time limit for the next one. An attempt counts as slow after half of
@@ -602,6 +624,10 @@ impl Client {
 
         if let Some(effects) = self.expected_effects {
             request.metadata_mut().insert(wire::EXPECT_EFFECTS_METADATA, effects.into());
+        }
+
+        if let Some(Proposing { note, .. }) = &self.shared.proposing {
+            request.metadata_mut().insert_bin(wire::PROPOSE_METADATA, MetadataValue::from_bytes(note.as_bytes()));
         }
 
         if !id.is_empty()

@@ -4,7 +4,7 @@ use std::{
     fmt, io,
     path::PathBuf,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64},
     },
     time::Duration,
@@ -141,6 +141,7 @@ pub struct Config {
     pub(crate) patience: Option<Patience>,
     pub(crate) on_warning: Option<WarningHandler>,
     pub(crate) changes_seen: Option<Arc<AtomicBool>>,
+    pub(crate) proposing: Option<Proposing>,
     pub(crate) connections: usize,
     /// The control nodes, as the cluster last listed them.
     pub(crate) members: Vec<String>,
@@ -177,6 +178,7 @@ impl Config {
             patience: None,
             on_warning: None,
             changes_seen: None,
+            proposing: None,
             connections: 1,
             members: Vec::new(),
             calls_members: true,
@@ -249,6 +251,14 @@ impl Config {
     #[must_use]
     pub fn changes_seen(mut self, changed: Arc<AtomicBool>) -> Self {
         self.changes_seen = Some(changed);
+        self
+    }
+
+    /// Saves each change as a proposal, with a note for its approvers. The call fails with the reason `proposed`,
+    /// because the change is not made. `saved` gets the id of the first proposal.
+    #[must_use]
+    pub fn propose(mut self, note: String, saved: Arc<OnceLock<String>>) -> Self {
+        self.proposing = Some(Proposing { note, saved });
         self
     }
 
@@ -337,4 +347,10 @@ impl Config {
         }
         config
     }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Proposing {
+    pub(crate) note: String,
+    pub(crate) saved: Arc<OnceLock<String>>,
 }

@@ -73,7 +73,7 @@ pub use retry::Retries;
 pub use trust::{merge_authorities, trust_pem, trust_version};
 pub use types::{ClusterId, Generation, Position, Revision};
 pub use variables::Variables;
-pub use watch_all::{StoreWatch, Values, WatchAll};
+pub use watch_all::{EventWatch, StoreWatch, Values, WatchAll};
 pub use wire::{ErrorKind, PublicError, ReaderKind, internal::RecoverRequest, v1};
 pub use write::write;
 pub use zeroize::Zeroizing;

@@ -1,4 +1,4 @@
-//! Keeps a copy of a consumer's values, or of a store's metadata, up to date.
+//! Keeps a copy of a consumer's values, or of a store's metadata, up to date, and follows events.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -26,6 +26,11 @@ impl Client {
     /// Watches the metadata of a store's secrets. [`StoreWatch::next`] connects on first use.
     pub fn watch_secrets(&self, request: v1::WatchSecretsRequest) -> StoreWatch {
         StoreWatch { link: Link::new(self, "secrets.watch"), request }
+    }
+
+    /// Follows what happens to the apps that the caller may see. [`EventWatch::next`] connects on first use.
+    pub fn watch_events(&self, request: v1::WatchEventsRequest) -> EventWatch {
+        EventWatch { link: Link::new(self, "events.watch"), request }
     }
 }
 
@@ -113,6 +118,25 @@ impl StoreWatch {
         self.request.after = parts.last().and_then(|last| last.position);
         self.request.history = parts.last().map_or(0, |last| last.history);
         Ok(parts)
+    }
+}
+
+/// A watch on events. It reconnects by itself, at any control node, and misses none.
+pub struct EventWatch {
+    link: Link<v1::WatchEventsReply>,
+    request: v1::WatchEventsRequest,
+}
+
+impl EventWatch {
+    /// Returns the events of the next change, and the cursor after them. While nothing happens, there is a part without
+    /// events every five seconds. Cancel-safe.
+    ///
+    /// # Errors
+    /// See [`WatchAll::next`].
+    pub async fn next(&mut self) -> Result<v1::WatchEventsReply, ClientError> {
+        let part = self.link.receive_update(&self.request, start_stream, |_| true).await?.pop().unwrap_or_default();
+        self.request.cursor.clone_from(&part.cursor);
+        Ok(part)
     }
 }
 

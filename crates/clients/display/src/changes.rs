@@ -67,11 +67,26 @@ pub fn list_remarks(row: &v1::SecretChange) -> Vec<String> {
     remarks
 }
 
-pub fn describe_author(change: &v1::AppChange) -> &str {
-    if change.author.is_empty() {
-        return "the cluster";
+/// Names who has made a change, and who has approved it.
+pub fn describe_author(change: &v1::AppChange) -> String {
+    let author = if change.author.is_empty() { "the cluster" } else { name_person(&change.author) };
+    match &change.approved_by[..] {
+        [] => author.to_owned(),
+        approvers => format!("{author}, approved by {}", name_people(approvers)),
     }
-    types::PrincipalName::split_label(&change.author).map_or(&change.author, |(label, _)| label)
+}
+
+/// Shortens the name of a login to its label, such as an e-mail address.
+pub fn name_person(principal: &str) -> &str {
+    types::PrincipalName::split_label(principal).map_or(principal, |(label, _)| label)
+}
+
+pub fn name_people(principals: &[String]) -> String {
+    Vec::from_iter(principals.iter().map(|principal| name_person(principal))).join(", ")
+}
+
+pub fn name_proposal_state(proposal: &v1::Proposal) -> String {
+    proposal.state().as_str_name().trim_start_matches("PROPOSAL_STATE_").to_ascii_lowercase()
 }
 
 /// Says what kind of change it is, and where. Empty for an ordinary write to the app's own store.

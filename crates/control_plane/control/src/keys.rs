@@ -6,6 +6,7 @@ pub(crate) mod epochs;
 pub(crate) mod exposure;
 pub(crate) mod jobs;
 pub(crate) mod keepers;
+pub(crate) mod proposals;
 pub(crate) mod recipients;
 pub(crate) mod recovery_key;
 mod reseal;

@@ -7,7 +7,10 @@ use bytes::Bytes;
 use http::{HeaderValue, header};
 use http_body_util::BodyExt;
 use runtime::listen::Peer;
-use tonic::{Code, Status, Streaming, metadata::MetadataMap};
+use tonic::{
+    Code, Status, Streaming,
+    metadata::{MetadataMap, MetadataValue},
+};
 use tower::ServiceExt;
 use wire::{
     ErrorKind, PublicError,
@@ -25,13 +28,15 @@ pub(crate) struct Api {
     /// The browser's connection, passed on so that the audit log and the rate limits see the browser's address.
     peer: Option<Peer>,
     authorization: Option<HeaderValue>,
+    /// Set if changes become proposals.
+    proposal_note: Option<String>,
     /// The node's warnings about the changes made through this client.
     warnings: Arc<Mutex<Vec<String>>>,
 }
 
 impl Api {
     pub(crate) fn new(operations: Router, peer: Option<Peer>) -> Self {
-        Self { operations, peer, authorization: None, warnings: Arc::default() }
+        Self { operations, peer, authorization: None, proposal_note: None, warnings: Arc::default() }
     }
 
     /// Returns a client that sends `credential`, a session or token, with each call. The node validates it.
@@ -40,6 +45,15 @@ impl Api {
             HeaderValue::try_from(format!("Bearer {credential}")).unwrap_or(HeaderValue::from_static("Bearer -"));
         bearer.set_sensitive(true);
         Self { authorization: Some(bearer), ..self.clone() }
+    }
+
+    /// Returns a client whose change fails with the reason `proposed`, once it is saved for approval.
+    pub(crate) fn proposing(&self, note: String) -> Self {
+        Self { proposal_note: Some(note), ..self.clone() }
+    }
+
+    pub(crate) const fn is_proposing(&self) -> bool {
+        self.proposal_note.is_some()
     }
 
     pub(crate) async fn call<M: Rpc>(&self, message: M) -> Result<M::Reply, PublicError> {
@@ -55,6 +69,11 @@ impl Api {
             .body(Body::from(frame))
             .map_err(internal_error)?;
         request.headers_mut().extend(self.authorization.clone().map(|bearer| (header::AUTHORIZATION, bearer)));
+        if let Some(note) = &self.proposal_note {
+            let mut metadata = MetadataMap::new();
+            metadata.insert_bin(wire::PROPOSE_METADATA, MetadataValue::from_bytes(note.as_bytes()));
+            request.headers_mut().extend(metadata.into_headers());
+        }
         *request.extensions_mut() = self.make_extensions();
 
         let Ok(response) = self.operations.clone().oneshot(request).await;

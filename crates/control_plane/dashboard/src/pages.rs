@@ -14,6 +14,7 @@ pub(crate) mod import;
 pub(crate) mod issuers;
 pub(crate) mod live;
 pub(crate) mod members;
+pub(crate) mod proposals;
 pub(crate) mod quota;
 pub(crate) mod rollouts;
 mod rotators;

@@ -106,6 +106,8 @@ impl From<PublicError> for Problem {
         let offer = html! {
             @if error.reason == "built_value_outdated" {
                 (checkbox("Leave them outdated: I will write them next", LEAVE_OUTDATED, "yes", false))
+            } @else if error.reason == "approval_needed" {
+                p { (ui::with_code("Propose it in the app's editor, or add `--propose` to the command.")) }
             } @else if error.reason == "import_may_undo_change" {
                 p { "If the values are new, save them on their own pages first." }
             }

@@ -16,6 +16,7 @@ use wire::ErrorKind;
 
 use crate::{
     fields::Fields,
+    pages::proposals::PROPOSE,
     pages::sign_in,
     problem::Problem,
     request::{PageRequest, add_query},
@@ -121,6 +122,9 @@ async fn serve_page(site: Arc<Site>, route: &'static Route, params: RawPathParam
         request.authorize(route.needs).await?;
         if head.method == Method::POST {
             request.form = Fields::from_body(&head.headers, body, route.bytes_max).await?;
+        }
+        if request.form.has(PROPOSE) {
+            request.api = request.api.proposing(request.form.text("note"));
         }
         frame::add_warnings(&request, (route.page)(&request).await?)
     };

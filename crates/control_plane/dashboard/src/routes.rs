@@ -7,7 +7,8 @@ use wire::{rpc::Rpc, v1};
 use crate::{
     pages::{
         access, accounts, apps, audit, binding, compare, consumers, deletion, fleet, import, issuers, live, members,
-        quota, rollouts, search, secret, secret_forms, secrets, selection, services, sign_in, stores, tokens, workers,
+        proposals, quota, rollouts, search, secret, secret_forms, secrets, selection, services, sign_in, stores,
+        tokens, workers,
     },
     request::{PageRequest, PageResult},
 };
@@ -65,9 +66,10 @@ static ROUTES: &[Route] = list_routes! {
     POST "/accounts/{account}/new-app" needs CreateAppWithValuesRequest takes IMPORT_BYTES_MAX
         => apps::create::send;
     GET "/accounts/{account}/apps/{kind}/{name}" needs ShowAppRequest => apps::detail::show;
-    POST "/accounts/{account}/apps/{kind}/{name}/values" needs WriteSecretsRequest takes IMPORT_BYTES_MAX
+    // In a protected environment, any role suffices to propose these two.
+    POST "/accounts/{account}/apps/{kind}/{name}/values" needs DecideProposalRequest takes IMPORT_BYTES_MAX
         => apps::draft::send;
-    POST "/accounts/{account}/apps/{kind}/{name}/rollback" needs RollBackAppRequest => apps::history::roll_back;
+    POST "/accounts/{account}/apps/{kind}/{name}/rollback" needs DecideProposalRequest => apps::history::roll_back;
     POST "/accounts/{account}/apps/{kind}/{name}/edit" needs MoveStoreRequest => apps::detail::edit;
     POST "/accounts/{account}/apps/{kind}/{name}/rename" needs RenameAppRequest => apps::detail::rename;
     POST "/accounts/{account}/apps/{kind}/{name}/allow" needs ChangeAppRequest => apps::detail::allow;
@@ -106,6 +108,9 @@ static ROUTES: &[Route] = list_routes! {
     POST "/accounts/{account}/stores/{store}/secrets/{secret}/undelete" needs UndeleteSecretRequest
         => deletion::undelete;
     POST "/accounts/{account}/stores/{store}/secrets/{secret}/destroy" needs DestroySecretRequest => deletion::destroy;
+
+    GET "/proposals" needs ListProposalsRequest => proposals::show;
+    POST "/proposals" needs DecideProposalRequest => proposals::decide;
 
     GET "/accounts/{account}/rollouts" needs ListRolloutsRequest => rollouts::list;
     POST "/accounts/{account}/stores/{store}/secrets/{secret}/rollout" needs SteerRolloutRequest => rollouts::steer;

@@ -39,6 +39,7 @@ pub(crate) fn icon(name: &str) -> Html {
         "Secrets" => "M5 11h14v9H5zM8 11V8a4 4 0 0 1 8 0v3M12 14.5v2",
         "Services" => "M12 3l8 4.5v9L12 21l-8-4.5v-9zM4 7.5l8 4.5 8-4.5M12 12v9",
         "Rollouts" => "M4 20v-5h5v-5h5V5h6v15z",
+        "Proposals" => "M6 3h12v18H6zM9 12.5l2 2 4-5",
         "Fleet" => "M4 4h16v7H4zM4 13h16v7H4zM7.5 7.5h1M7.5 16.5h1",
         "Audit" => "M6 3h9l4 4v14H6zM9.5 11h6M9.5 14h6M9.5 17h3",
         "Access" => "M12 12a4 4 0 1 0 0-8 4 4 0 0 0 0 8zM4.5 20.5c.8-3.6 3.7-5.5 7.5-5.5s6.7 1.9 7.5 5.5",

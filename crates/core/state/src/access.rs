@@ -293,6 +293,10 @@ impl Rights {
         self.grants.iter().any(|grant| grant.allows(right, target, places))
     }
 
+    pub(crate) fn add(&mut self, grant: Grant) {
+        self.grants.push(grant);
+    }
+
     pub const fn permission(&self) -> Permission {
         self.permission
     }
@@ -386,6 +390,8 @@ pub enum Right {
     ManageDomains,
     /// Publish and retire the credentials of secrets with automatic rotation.
     RunRotator,
+    /// Propose a change to a protected environment. Approving one also needs a place among its approvers.
+    Propose,
 }
 
 struct RightRule {
@@ -432,7 +438,7 @@ const fn row(
 
 /// The table of rights. Each row has the right, its name, the roles that have it, the token permission that it needs,
 /// and whether control nodes have it when they act without an operator.
-const TABLE: [RightRule; 25] = [
+const TABLE: [RightRule; 26] = [
     row(Right::ReadMetadata, "read metadata", VIEW, READ, true),
     row(Right::ManageAccounts, "manage accounts", SUPER, EDIT, false),
     row(Right::ManageStores, "manage stores", ADMIN, EDIT, false),
@@ -458,6 +464,7 @@ const TABLE: [RightRule; 25] = [
     row(Right::DeployWorkers, "deploy workers", DEPLOY, EDIT, false),
     row(Right::ManageDomains, "manage key domains", SUPER, EDIT, false),
     row(Right::RunRotator, "run a rotator", ROTATE, EDIT, false),
+    row(Right::Propose, "propose and approve changes", VIEW, EDIT, false),
 ];
 
 impl Right {
@@ -486,6 +493,21 @@ impl Right {
 
     pub fn permission(self) -> Permission {
         self.row().permission
+    }
+
+    /// Whether an operation with this right may need approval, and does nothing before its first command.
+    pub const fn can_be_proposed(self) -> bool {
+        matches!(
+            self,
+            Self::ManageStores
+                | Self::ManageSecrets
+                | Self::Bind
+                | Self::ManageConsumers
+                | Self::ManageTokens
+                | Self::ManageJoinTokens
+                | Self::DeployWorkers
+                | Self::ManageDomains
+        )
     }
 
     /// Returns whether an active control node has this right when it acts without an operator.

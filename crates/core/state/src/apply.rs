@@ -20,9 +20,11 @@
 //! **Failure**: A [`Rejection`] is an outcome like a [`Reply`]. A [`Halt`] stops the node before anything has changed.
 
 mod access;
+mod approval;
 mod apps;
 mod backups;
 mod byte_limits;
+mod deadlines;
 mod effects;
 mod entry;
 mod gate;
@@ -78,6 +80,15 @@ impl State {
     /// Returns [`Halt`] if this build cannot apply the command, or if the state is corrupt. The state is then
     /// unchanged, and the node must stop.
     pub fn apply(&mut self, index: LogIndex, command: &Command) -> Result<Applied, Halt> {
+        self.apply_as(index, command, false)
+    }
+
+    /// Like [`State::apply`], for a copy of the state. It also accepts a [`Principal::Proposer`].
+    pub fn try_out(&mut self, index: LogIndex, command: &Command) -> Result<Applied, Halt> {
+        self.apply_as(index, command, true)
+    }
+
+    fn apply_as(&mut self, index: LogIndex, command: &Command, is_copy: bool) -> Result<Applied, Halt> {
         if index <= self.applied && !mutation::is_on(Mutation::AppliedTwice) {
             return Err(Halt::Order { index, applied: self.applied });
         }
@@ -92,10 +103,21 @@ impl State {
         view.modifiers = &command.modifiers;
 
         // Authenticate the caller, then run the command. All writes are buffered in the view.
-        let identity = split_outcome(&view, gate::identify_caller(&view, command))?;
-        view.author = if let Ok(Identity::Operator(operator)) = &identity { Some(&operator.token.name) } else { None };
+        let identity = match command.principal {
+            Principal::Proposer { .. } if !is_copy => Err(Reason::TokenUnknown.into()),
+            _ => split_outcome(&view, gate::identify_caller(&view, command))?,
+        };
+        let proposer = match &identity {
+            Ok(caller) => split_outcome(&view, approval::find_proposer(&view, caller, &command.body))?,
+            Err(_) => Ok(None),
+        };
         let Decision { result, change_set, is_retry } = match &identity {
-            Ok(identity) => run_unless_retry(&mut view, identity, command)?,
+            Ok(caller) => {
+                let actor = proposer.as_ref().map(|proposer| proposer.as_ref().unwrap_or(caller));
+                view.caller = caller.operator();
+                view.author = actor.ok().and_then(Identity::operator).map(|operator| &operator.token.name);
+                run_unless_retry(&mut view, caller, actor, command)?
+            }
             Err(rejection) => Decision::rejected(rejection.clone()),
         };
 
@@ -185,8 +207,7 @@ impl State {
 
         let view = View::new(self, self.applied, now.max(self.time));
         split_rejection(
-            gate::identify_principal(self, principal, view.time)
-                .and_then(|identity| gate::permit_body(&view, &identity, body)),
+            gate::identify_actor(&view, principal, body).and_then(|identity| gate::permit_body(&view, &identity, body)),
         )
     }
 
@@ -212,7 +233,7 @@ impl State {
         let mut view = View::new(self, self.applied, now.max(self.time));
         view.modifiers = modifiers;
 
-        split_rejection(gate::identify_principal(self, principal, view.time).and_then(|identity| {
+        split_rejection(gate::identify_actor(&view, principal, body).and_then(|identity| {
             gate::permit_body(&view, &identity, body)?;
             call_handler(&mut view, &identity, body)?;
             byte_limits::charge(&mut view, body)?;
@@ -244,17 +265,29 @@ impl Decision {
     }
 }
 
-/// Runs a new command, or returns the stored response to a retried one.
-fn run_unless_retry(view: &mut View<'_>, identity: &Identity, command: &Command) -> Result<Decision, Halt> {
-    match split_outcome(view, requests::recall_response(view, identity, command))? {
-        Ok(None) => run_command(view, identity, command),
-        Ok(Some(first_response)) => Ok(Decision { result: first_response, change_set: None, is_retry: true }),
-        Err(id_reused) => Ok(Decision::rejected(id_reused)),
+/// Runs a new command, or returns the stored response to a retried one. The actor is the caller, or the proposer of
+/// what the caller approves.
+fn run_unless_retry(
+    view: &mut View<'_>,
+    caller: &Identity,
+    actor: Result<&Identity, &Rejection>,
+    command: &Command,
+) -> Result<Decision, Halt> {
+    match (split_outcome(view, requests::recall_response(view, caller, command))?, actor) {
+        (Ok(None), Ok(actor)) => run_command(view, caller, actor, command),
+        (Ok(None), Err(not_approved)) => Ok(Decision::rejected(not_approved.clone())),
+        (Ok(Some(first_response)), _) => Ok(Decision { result: first_response, change_set: None, is_retry: true }),
+        (Err(id_reused), _) => Ok(Decision::rejected(id_reused)),
     }
 }
 
 /// Checks permissions, runs the handler, builds the change set and remembers the response.
-fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> Result<Decision, Halt> {
+fn run_command(
+    view: &mut View<'_>,
+    caller: &Identity,
+    identity: &Identity,
+    command: &Command,
+) -> Result<Decision, Halt> {
     if let Err(rejection) = split_outcome(view, gate::permit_body(view, identity, &command.body))?
         && !mutation::is_on(Mutation::StaleGrantAccepted)
     {
@@ -295,7 +328,7 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
         }
     };
 
-    requests::remember_response(view, identity, command, &result)?;
+    requests::remember_response(view, caller, command, &result)?;
     Ok(Decision { result, change_set, is_retry: false })
 }
 
@@ -308,6 +341,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
     apps::conflicts::check(view, body)?;
     places::check_new_bindings(view)?;
     apps::owners::check_new_names(view, identity)?;
+    approval::enforce(view, identity, body)?;
     recovery_copies::update(view)?;
     Ok(reply)
 }
@@ -620,6 +654,14 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
         CommandBody::MoveStore { account, store, domain } => {
             domain_commands::move_store(view, *account, *store, domain)
         }
+        CommandBody::Protect { environment, protection } => approval::protect(view, environment, protection.as_ref()),
+        CommandBody::Propose(new) => approval::proposals::create(view, identity, new),
+        CommandBody::ApproveProposal { id } => approval::proposals::approve(view, identity, *id),
+        CommandBody::RejectProposal { id } => approval::proposals::decline(view, identity, *id),
+        CommandBody::ResealProposal { id, replaces, content } => {
+            approval::proposals::reseal(view, *id, *replaces, content)
+        }
+        CommandBody::NoteDeadlines => deadlines::note(view),
         CommandBody::AbandonRequest => reject(Reason::RequestAbandoned),
         CommandBody::ResumeAccess => Ok(access::suspension::resume(view)),
         CommandBody::ReplaceRecoveryKey(new) => recovery_key::replace(view, identity, new),

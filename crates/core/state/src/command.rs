@@ -15,6 +15,7 @@
 
 mod access;
 mod account_edit;
+mod approval;
 mod apps;
 mod body;
 mod kek_rotation;
@@ -40,6 +41,7 @@ use types::{FeatureLevel, NodeId, RequestId, UnixMillis};
 
 pub use access::{Admission, IssuerEdit, NewLogin, NewUrls, RuleMatch, TokenHolder};
 pub use account_edit::{AccountEdit, LimitsEdit, StorageEdit, WorkerLimitsEdit};
+pub use approval::{CarriedValue, CarriedValues, NewProposal, ProposalContent};
 pub use apps::{AppEdit, NewApp};
 pub use body::CommandBody;
 pub use kek_rotation::{KeyEdit, ResealCursor, ResealStep, ResealedValue};
@@ -78,6 +80,9 @@ pub enum Principal {
     },
     /// The caller that bootstraps an empty cluster. It may do nothing else.
     System,
+    /// An operator whose command is to become a proposal. The command is only tried out, as if it were approved.
+    /// [`State::apply`](crate::State::apply) does not accept this caller.
+    Proposer { token: [u8; 32] },
 }
 
 impl fmt::Debug for Principal {
@@ -86,6 +91,7 @@ impl fmt::Debug for Principal {
             Self::Operator { .. } => f.write_str("Operator"),
             Self::Node { node } => write!(f, "Node({node})"),
             Self::System => f.write_str("System"),
+            Self::Proposer { .. } => f.write_str("Proposer"),
         }
     }
 }

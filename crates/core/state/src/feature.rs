@@ -221,6 +221,8 @@ features! {
     ReplaceableRecoveryKey: level 12;
     /// Each version of a secret is a record of its own, so a write does not store the others again.
     SeparateVersions: level 12;
+    /// Environments can be protected by two-person approval, and deadlines are audited.
+    Approval: level 12;
 }
 
 impl Feature {

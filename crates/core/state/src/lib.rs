@@ -66,14 +66,15 @@ pub use audit::{
 };
 pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{
-    AccountEdit, Admission, AppEdit, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError,
-    CommandKind, CopiedSecret, EnrolNode, EnvironmentChange, HealthReport, InitCluster, IssuerEdit, KekStep, KeyEdit,
-    LimitsEdit, MemberChange, MemberNote, Modifier, NewApp, NewBinding, NewDek, NewDeployment, NewEpoch, NewIngredient,
-    NewJoinToken, NewLogin, NewNode, NewRecoveryKey, NewSecret, NewSignerSet, NewUrls, NewValue, NodeEnvelope, Origin,
-    PointerMove, Principal, RecoveryEnvelopes, Reminder, ReminderEdit, ReportedRead, RequestKey, ResealCursor,
-    ResealStep, ResealedValue, Rewrap, RolloutAction, RolloutDecision, RotateAuthority, RotatorChange, RotatorStep,
-    RuleMatch, SealedInput, SecretEdit, Stage, StorageEdit, StoreEdit, StoreWrite, TokenHolder, UserSurvey, UserWatch,
-    WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload, properties, target,
+    AccountEdit, Admission, AppEdit, AuthorityShare, BindingSource, CarriedValue, CarriedValues, ChangePhase, Command,
+    CommandBody, CommandError, CommandKind, CopiedSecret, EnrolNode, EnvironmentChange, HealthReport, InitCluster,
+    IssuerEdit, KekStep, KeyEdit, LimitsEdit, MemberChange, MemberNote, Modifier, NewApp, NewBinding, NewDek,
+    NewDeployment, NewEpoch, NewIngredient, NewJoinToken, NewLogin, NewNode, NewProposal, NewRecoveryKey, NewSecret,
+    NewSignerSet, NewUrls, NewValue, NodeEnvelope, Origin, PointerMove, Principal, ProposalContent, RecoveryEnvelopes,
+    Reminder, ReminderEdit, ReportedRead, RequestKey, ResealCursor, ResealStep, ResealedValue, Rewrap, RolloutAction,
+    RolloutDecision, RotateAuthority, RotatorChange, RotatorStep, RuleMatch, SealedInput, SecretEdit, Stage,
+    StorageEdit, StoreEdit, StoreWrite, TokenHolder, UserSurvey, UserWatch, WorkerCode, WorkerEdit, WorkerLimitsEdit,
+    WorkerUpload, properties, target,
 };
 pub use content::Content;
 pub use digest::bucket_of;

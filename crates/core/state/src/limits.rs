@@ -325,3 +325,24 @@ impl Default for Limits {
         }
     }
 }
+
+/// One approver could never change anything.
+pub const APPROVERS_MIN: usize = 2;
+/// The approvers, rotators and pipelines of one environment.
+pub const PROTECTION_PARTIES_MAX: usize = 100;
+/// A roll that keeps the old token for longer counts as a new token, which needs approval.
+pub const ROLL_GRACE_UNAPPROVED_MAX: Duration = Duration::from_hours(7 * 24);
+pub const PROPOSAL_AGE: Duration = Duration::from_hours(7 * 24);
+/// These three limit the open proposals.
+pub const PROPOSALS_PER_ACCOUNT_MAX: usize = 200;
+pub const PROPOSALS_PER_PARTY_MAX: usize = 20;
+pub const PROPOSAL_BYTES_PER_ACCOUNT_MAX: u64 = 32 << 20;
+pub const ENDED_PROPOSALS_KEPT: usize = 100;
+pub const PROPOSAL_NOTE_BYTES_MAX: usize = 500;
+pub(crate) const PROPOSAL_PART_BYTES: usize = 64 << 10;
+/// With these two, a summary fits into a record.
+pub(crate) const SUMMARY_LINES_MAX: usize = 100;
+pub(crate) const SUMMARY_LINE_BYTES_MAX: usize = 800;
+/// How long before its expiry a secret is announced.
+pub const EXPIRY_NOTICE: Duration = Duration::from_hours(14 * 24);
+pub(crate) const DEADLINES_NOTED_MAX: usize = 100;

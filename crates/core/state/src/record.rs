@@ -1,6 +1,7 @@
 //! The record types. Each is stored as one format byte, followed by its fields as postcard.
 
 mod access;
+mod approval;
 mod apps;
 mod control;
 mod deleted;
@@ -34,6 +35,10 @@ mod workers;
 
 pub use crate::key::{BoundTo, RequestOwner};
 pub use access::{BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenRecord, ReadGrantRecord, ReadTokenRecord};
+pub use approval::{
+    EnvironmentRef, Party, ProposalId, ProposalKey, ProposalPlan, ProposalRecord, ProposalState, ProtectionRecord,
+    Signature,
+};
 pub use apps::{AppExtras, AppRecord, DeletedAppRecord, DeletedAppStore, DeletedConsumer};
 pub use control::{
     AuditHeadRecord, BackupInvalidationRecord, ConsumerUsageRecord, HeadRecord, JobKind, JobRecord, LastBackupRecord,
@@ -43,7 +48,7 @@ pub use control::{
 pub use deleted::{DeletedRecord, DeletedStoreRecord, DeletedUseRecord, ReminderRecord, StoreDeletionRecord};
 pub use enrolment::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, RecoveryRecord, TrustRecord};
 pub use files::{FileIdentity, FileObject, ListingRecord};
-pub use history::{ChangeCause, ChangeRecord, ChangedSecret, HistorySizeRecord, Served};
+pub use history::{ChangeCause, ChangeExtras, ChangeRecord, ChangedSecret, HistorySizeRecord, Served};
 pub use ingredients::{IngredientsRecord, VersionRef};
 pub use issuers::{
     AutoRemoval, Claims, ClientSecret, ClusterNameRecord, IssuerKey, IssuerKeys, IssuerOptions, IssuerRecord,

@@ -288,6 +288,14 @@ pub enum ReplyBody {
     AccessResumed,
     /// The replacement of the recovery key has begun, or reached its next stage.
     RecoveryKeyMoved,
+    /// The caller's change was saved as a proposal, and not made.
+    Proposed {
+        id: crate::record::ProposalId,
+    },
+    /// The proposal was approved, rejected or sealed again.
+    ProposalMoved {
+        id: crate::record::ProposalId,
+    },
 }
 
 /// A secret right after a write.

@@ -29,6 +29,8 @@ const FILES: &[&str] = &[
     "cinnabar/v1/bindings.proto",
     "cinnabar/v1/apps.proto",
     "cinnabar/v1/environments.proto",
+    "cinnabar/v1/proposals.proto",
+    "cinnabar/v1/events.proto",
     "cinnabar/v1/receipts.proto",
     "cinnabar/v1/lookup.proto",
     "cinnabar/v1/status.proto",

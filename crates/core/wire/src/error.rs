@@ -37,6 +37,8 @@ pub const WARNING_METADATA: &str = "cinnabar-warning";
 
 /// The request metadata that makes a write conditional. It holds the `effects` that `Access.Preview` has reported.
 pub const EXPECT_EFFECTS_METADATA: &str = "cinnabar-expect-effects";
+/// Makes a change a proposal. The value is a note for the approvers.
+pub const PROPOSE_METADATA: &str = "cinnabar-propose-bin";
 
 /// The longest message in bytes. It travels in a header, and all headers together have 16 KiB.
 const MESSAGE_BYTES_MAX: usize = 2048;

@@ -37,8 +37,8 @@ pub mod rpc;
 mod timeout;
 
 pub use error::{
-    ERROR_METADATA, EXPECT_EFFECTS_METADATA, MEMBERS_METADATA, PublicError, REQUEST_ID_METADATA, TOKEN_EXPIRY_METADATA,
-    TRUST_METADATA, WARNING_METADATA, add_error_details,
+    ERROR_METADATA, EXPECT_EFFECTS_METADATA, MEMBERS_METADATA, PROPOSE_METADATA, PublicError, REQUEST_ID_METADATA,
+    TOKEN_EXPIRY_METADATA, TRUST_METADATA, WARNING_METADATA, add_error_details,
 };
 pub use generated::{Change, DESCRIPTORS, describe_public_api, internal, v1};
 pub use holders::DENIALS_KEPT;

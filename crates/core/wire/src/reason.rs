@@ -34,6 +34,7 @@ reasons! {
     DEFAULT_HIDES_VARIABLE = "default_hides_variable" []
         "A reference in an imported file would use its default, although the store or its app has that variable.";
     PLAN_TRIES_NOTHING = "plan_tries_nothing" [] "No known reader could try the values that a plan would roll out.";
+    PROPOSED = "proposed" [proposal, waiting_for] "As requested, the change was saved as a proposal, and not made.";
     POSITION_LOST = "position_lost" [] "A restore has discarded the write at this position.";
     NODE_ON_HOLD = "node_on_hold" [] "The control node was restored, and has not taken over yet.";
     COMMITTED_NOT_LIVE = "committed_not_live" [position, edges_live, edges_known]

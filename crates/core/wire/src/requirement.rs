@@ -56,6 +56,9 @@ pub struct Requirement {
 }
 
 impl Requirement {
+    /// Applies to any call that asks for a proposal. An older node would make the change instead.
+    pub const PROPOSAL: &Self = &Self { operation: "", path: "", numbers: &[], field: "", release: Release(0, 5) };
+
     /// Returns the newest requirement of an encoded request, if it has any.
     pub fn find(operation: &str, request: &[u8]) -> Option<&'static Self> {
         let candidates = REQUIREMENTS.iter().filter(|requirement| requirement.operation == operation);
@@ -64,9 +67,9 @@ impl Requirement {
             .max_by_key(|requirement| requirement.release)
     }
 
-    /// Returns the name under which a node forwards the request.
-    pub fn name_operation(&self) -> String {
-        format!("{}@{}", self.operation, self.release)
+    /// Adds the release to the name or the gRPC path of a call.
+    pub fn name_call(&self, call: &str) -> String {
+        format!("{call}@{}", self.release)
     }
 
     /// Explains the response of a node that does not know [`Self::path`]. Any other status is returned unchanged.

@@ -38,13 +38,19 @@ const OPERATIONS: [(Operation, &str); 4] = [
 ];
 
 pub(crate) async fn run(environment: &Environment, arguments: &BenchEnvironments) -> Result<Report> {
-    let BenchEnvironments { apps, environments, operations, .. } = *arguments;
+    let BenchEnvironments { apps, environments, operations, protect, .. } = *arguments;
     let mut report = environment.report([
         ("nodes", "two clusters of 1 voter and 1 edge, all in this process; the edge holds every environment".into()),
         ("records", format!("{apps} apps with one secret of {VALUE_BYTES} bytes, divided among the environments")),
         ("caller", format!("one, whose roles name a project; {operations} operations a row and round")),
     ])?;
-    let sides = [Side::start(environment, 1, apps).await?, Side::start(environment, environments, apps).await?];
+    let first = Side::start(environment, "first", if protect { environments } else { 1 }, apps).await?;
+    let sides = [first, Side::start(environment, "second", environments, apps).await?];
+    let mut labels = ["1 environment".to_owned(), format!("{environments} environments")];
+    if protect {
+        sides[1].company.protect_another_environment().await?;
+        labels = ["no protection", "beside a protected environment"].map(str::to_owned);
+    }
 
     let mut rounds = vec![Vec::new(); environment.rounds as usize];
     for rows in &mut rounds {
@@ -57,8 +63,8 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchEnvironments
                 }
             }
 
-            let one = Measurement::new(format!("{what}, 1 environment"), 1, &latencies[0], None);
-            let many = Measurement::new(format!("{what}, {environments} environments"), 1, &latencies[1], None);
+            let one = Measurement::new(format!("{what}, {}", labels[0]), 1, &latencies[0], None);
+            let many = Measurement::new(format!("{what}, {}", labels[1]), 1, &latencies[1], None);
             let ratio = many.p50_us / one.p50_us;
             rows.extend([one, many.with_figure("ratio", ratio)]);
         }
@@ -82,8 +88,8 @@ struct Side {
 }
 
 impl Side {
-    async fn start(environment: &Environment, environments: u32, apps: u32) -> Result<Self> {
-        let cluster = environment.cluster_in(&format!("environments-{environments}"), 1, Watchers::default()).await?;
+    async fn start(environment: &Environment, name: &str, environments: u32, apps: u32) -> Result<Self> {
+        let cluster = environment.cluster_in(name, 1, Watchers::default()).await?;
         let (edge, socket) = cluster.sockets()?.into_iter().next().context("there is no edge")?;
 
         let records = Records::populate(&cluster, 1, VALUE_BYTES, &ProgressBar::hidden()).await?;

@@ -220,6 +220,9 @@ pub(crate) struct BenchEnvironments {
     /// The number of operations in each measurement of a round
     #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) operations: u32,
+    /// Give both clusters that many environments, and protect another one in the second
+    #[arg(long)]
+    pub(crate) protect: bool,
 }
 
 /// Rejects even numbers, which tolerate no more failures than the next lower odd number.

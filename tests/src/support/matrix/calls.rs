@@ -295,6 +295,21 @@ fn apps() -> Vec<Call> {
             let account = tenant.account.clone();
             v1::DeleteEnvironmentRequest { account, name: UNKNOWN.into(), ..Default::default() }.encode_to_vec()
         }),
+        call("Environments.Protect", |tenant, _| {
+            let account = tenant.account.clone();
+            v1::ProtectEnvironmentRequest { account, name: UNKNOWN.into(), off: true, ..Default::default() }
+                .encode_to_vec()
+        }),
+        call("Proposals.List", |tenant, _| {
+            v1::ListProposalsRequest { account: tenant.account.clone() }.encode_to_vec()
+        }),
+        call("Proposals.Show", |_, _| v1::ShowProposalRequest { id: "0".repeat(10) }.encode_to_vec()),
+        call("Proposals.Decide", |_, _| {
+            v1::DecideProposalRequest { id: "0".repeat(10), ..Default::default() }.encode_to_vec()
+        }),
+        call("Events.Watch", |tenant, _| {
+            v1::WatchEventsRequest { account: tenant.account.clone(), ..Default::default() }.encode_to_vec()
+        }),
         call("Apps.List", |tenant, _| {
             v1::ListAppsRequest { account: tenant.account.clone(), ..Default::default() }.encode_to_vec()
         }),

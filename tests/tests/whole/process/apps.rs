@@ -1,6 +1,7 @@
 //! What is put into an app reaches its program, or the command says why not.
 
 mod agreement;
+mod approvals;
 mod changes;
 mod dashboard;
 mod evidence;
@@ -8,6 +9,7 @@ mod exports;
 mod failing;
 mod histories;
 mod ingredients;
+mod notices;
 mod promotion;
 mod renaming;
 mod results;

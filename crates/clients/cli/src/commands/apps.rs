@@ -1,6 +1,6 @@
 //! Runs `app`, except `app export`, which reads from an edge and belongs to the agent.
 
-mod changes;
+pub(super) mod changes;
 mod create;
 mod delete;
 mod like;
@@ -14,6 +14,8 @@ use wire::v1;
 
 use self::local_edge::LocalEdge;
 pub(super) use self::{create::wait_briefly, local_edge::list_wide_rules};
+
+const LOCAL_RULE: &str = "a rule for a user or a unit is in this machine's configuration, and needs no approval";
 
 pub(super) async fn run(session: &Session, command: AppCommand) -> Result<(), Failure> {
     let names = list_named_apps(&command);
@@ -76,6 +78,7 @@ async fn allow(session: &Session, access: &AppAccess) -> Result<(), Failure> {
     if !access.names_local_reader() && access.variable.is_empty() {
         return Err(Failure::usage("specify --user USER, --unit UNIT or --variable NAME"));
     }
+    forbid_proposal_of_local_rule(session, access)?;
     let edge = if access.names_local_reader() { Some(LocalEdge::find(session, access)?) } else { None };
 
     if !access.variable.is_empty() {
@@ -89,12 +92,20 @@ async fn allow(session: &Session, access: &AppAccess) -> Result<(), Failure> {
 }
 
 async fn deny(session: &Session, access: &AppAccess) -> Result<(), Failure> {
+    forbid_proposal_of_local_rule(session, access)?;
     if !access.variable.is_empty() {
         let request = v1::ChangeAppRequest { deny: access.variable.clone(), ..Default::default() };
         change_variables(session, access, request, "withheld").await?;
     }
     if access.names_local_reader() || access.variable.is_empty() {
         LocalEdge::find_to_deny(session, access)?.deny().await?;
+    }
+    Ok(())
+}
+
+fn forbid_proposal_of_local_rule(session: &Session, access: &AppAccess) -> Result<(), Failure> {
+    if access.names_local_reader() || access.variable.is_empty() {
+        session.forbid_proposal(LOCAL_RULE)?;
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Runs `environment`, and follows the moves of other commands between environments.
 
-use cli_core::{EnvironmentCommand, EnvironmentSet, Failure, Session};
+use cli_core::{EnvironmentCommand, EnvironmentProtect, EnvironmentSet, Failure, Session};
 use client::{Client, ClientError};
 use display::or_dash;
 use serde::Serialize;
@@ -19,15 +19,31 @@ struct EnvironmentRow {
     stores: u64,
     edge_count: u64,
     edges: Vec<String>,
+    approvers: Vec<String>,
+    rotators: Vec<String>,
+    pipelines: Vec<String>,
 }
 
 impl From<v1::Environment> for EnvironmentRow {
-    fn from(v1::Environment { name, label, stores, edge_count, edges }: v1::Environment) -> Self {
-        Self { name, label, stores, edge_count, edges }
+    fn from(environment: v1::Environment) -> Self {
+        let v1::Environment { name, label, stores, edge_count, edges, approvers, rotators, pipelines } = environment;
+        Self { name, label, stores, edge_count, edges, approvers, rotators, pipelines }
     }
 }
 
 impl EnvironmentRow {
+    fn list_protection(&self) -> Vec<(&'static str, String)> {
+        let lists = [("approvers", &self.approvers), ("rotators", &self.rotators), ("pipelines", &self.pipelines)];
+        lists.into_iter().filter(|(_, names)| !names.is_empty()).map(|(role, names)| (role, names.join(", "))).collect()
+    }
+
+    fn describe_note(&self) -> String {
+        if self.label {
+            return "only a label: it keeps no edge out".to_owned();
+        }
+        Vec::from_iter(self.list_protection().iter().map(|(role, names)| format!("{role}: {names}"))).join("; ")
+    }
+
     fn describe_edges(&self) -> String {
         let more = self.edge_count.saturating_sub(EDGES_SHOWN as u64);
         match &self.edges[..self.edges.len().min(EDGES_SHOWN)] {
@@ -54,12 +70,12 @@ pub(super) async fn run(session: &Session, command: EnvironmentCommand) -> Resul
 
     match command {
         EnvironmentCommand::Set(arguments) => set(session, &client, arguments).await,
+        EnvironmentCommand::Protect(arguments) => protect(session, &client, arguments).await,
         EnvironmentCommand::List => {
             let listed = client.list_environments(v1::ListEnvironmentsRequest { account }).await?.environments;
             let rows = Vec::from_iter(listed.into_iter().map(EnvironmentRow::from));
             session.out.rows(&["environment", "stores", "edges", "note"], &rows, |row| {
-                let note = if row.label { "only a label: it keeps no edge out" } else { "" };
-                vec![row.name.clone(), row.stores.to_string(), row.describe_edges(), or_dash(note)]
+                vec![row.name.clone(), row.stores.to_string(), row.describe_edges(), or_dash(&row.describe_note())]
             })
         }
         EnvironmentCommand::Delete { name } => {
@@ -69,6 +85,23 @@ pub(super) async fn run(session: &Session, command: EnvironmentCommand) -> Resul
             Ok(())
         }
     }
+}
+
+async fn protect(session: &Session, client: &Client, arguments: EnvironmentProtect) -> Result<(), Failure> {
+    let EnvironmentProtect { name, approvers, rotators, pipelines, off } = arguments;
+    let account = session.account()?;
+    let request =
+        v1::ProtectEnvironmentRequest { account, name, approvers, rotators, pipelines, off, ..Default::default() };
+    let environment = EnvironmentRow::from(client.protect_environment(request).await?.environment.unwrap_or_default());
+
+    let fields = [vec![("environment", environment.name.clone())], environment.list_protection()].concat();
+    session.out.record(&environment, &fields)?;
+    session.out.say(if off {
+        "it is not protected"
+    } else {
+        "each change to it now needs --propose, and a second person"
+    });
+    Ok(())
 }
 
 async fn set(session: &Session, client: &Client, arguments: EnvironmentSet) -> Result<(), Failure> {

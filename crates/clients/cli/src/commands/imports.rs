@@ -14,7 +14,7 @@ use serde::Serialize;
 use wire::{ErrorKind, parse::SCOPES_NONE, v1};
 use zeroize::Zeroizing;
 
-pub(super) use self::write::{count_first_call, find_unchanged};
+pub(super) use self::write::{TOO_LARGE_FOR_PROPOSAL, count_first_call, find_unchanged};
 use super::{fetch, secret_writes::list_scopes, usage};
 use crate::import::{
     self,
@@ -69,6 +69,7 @@ impl Action {
 
 pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArgs) -> Result<(), Failure> {
     if let Some(directory) = &arguments.from_vault {
+        session.forbid_proposal("an import from Vault makes several: import into another environment, and promote")?;
         return vault::import_mount(session, client, &arguments, directory).await;
     }
 
@@ -336,7 +337,7 @@ pub(super) async fn import_entries(
         if client.who_am_i(v1::WhoAmIRequest {}).await.is_ok_and(|me| me.permission == READ_ONLY) {
             session.out.say("this token is read-only; the actual import needs a token with edit permission");
         }
-        write::warn_if_split(session, &calls);
+        write::warn_if_split(session, &calls)?;
         let store_scopes = fetch::store(client, store).await?.scopes;
         show_plan(session, arguments, &stored, &store_scopes, &existing, &new_secrets)?;
         return Ok(None);
@@ -353,7 +354,7 @@ pub(super) async fn import_entries(
         session.out.say(SCOPE_NOTE);
     }
 
-    write::warn_if_split(session, &calls);
+    write::warn_if_split(session, &calls)?;
     let receipt = write::send_calls(session, client, &store, calls, arguments.wait).await?;
     session.wait_for_store_if(arguments.wait && receipt.is_some(), client, Some(store), receipt).await?;
     Ok(receipt)

@@ -1,6 +1,6 @@
 //! Runs `role`, which manages members and their roles.
 
-use cli_core::{Failure, Output, RoleCommand, Session, fetch_all_pages};
+use cli_core::{Failure, Global, Output, RoleCommand, Session, fetch_all_pages};
 use client::Client;
 use display::{format_time, or_dash};
 use serde::Serialize;
@@ -178,11 +178,17 @@ async fn grant_role(
         lifetime_ms,
         ..Default::default()
     };
+    // A member without roles needs no approval.
+    let creator = match session.global.propose {
+        Some(_) if lifetime_ms > 0 => &Session::new(&Global { propose: None, ..session.global.clone() }).control()?,
+        _ => client,
+    };
     let create = async || {
         // A member cannot be created with a role that expires.
         let roles = Vec::from_iter((lifetime_ms == 0).then_some(role));
-        let created =
-            client.create_member(v1::CreateMemberRequest { member: Some(member), roles, ..Default::default() }).await?;
+        let created = creator
+            .create_member(v1::CreateMemberRequest { member: Some(member), roles, ..Default::default() })
+            .await?;
         session.out.say("created a new member: issue it a token with `cinnabar token create --member`");
         if lifetime_ms == 0 { Ok(created) } else { client.grant_role(grant.clone()).await }
     };

@@ -47,6 +47,12 @@ const ADVICE: &[(&[&str], &str)] = &[
         "An Admin of its store can add one with `cinnabar secret edit STORE/{secret} --add-scope SCOPE`.",
     ),
 
+    // Protected environments.
+    (&["approval_needed"], "Repeat the command with --propose. `cinnabar environment list` shows the approvers."),
+    (&["nothing_to_approve"], "Repeat the command without --propose."),
+    (&["no_proposal"], "`cinnabar proposal show` lists the proposals."),
+    (&["proposal_outdated", "proposer_gone"], "Close it with `cinnabar proposal reject {proposal}`."),
+
     // Issuers and logins.
     (&["token_is_no_login"], "Revoke it with `cinnabar token revoke`, or forget it with `cinnabar context remove`."),
     (

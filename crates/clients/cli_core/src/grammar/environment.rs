@@ -10,6 +10,11 @@ pub enum EnvironmentCommand {
     /// Apps that have the name as a label move into the new environment. The command first lists the readers that it would
     /// cut off. Removing an edge replaces the environment's key, and re-encrypts the values.
     Set(EnvironmentSet),
+    /// Make changes to an environment need a second person.
+    ///
+    /// The lists replace the present ones. Once the environment is protected, this command needs approval too. See
+    /// docs/guides/approvals.md.
+    Protect(EnvironmentProtect),
     /// List the environments, with their stores and edges
     List,
     /// Delete an environment that has no stores and no edges
@@ -36,6 +41,24 @@ pub struct EnvironmentSet {
     /// Do not ask for confirmation, even if readers are cut off
     #[arg(long)]
     pub yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct EnvironmentProtect {
+    /// The environment's name, such as `prod`
+    pub name: String,
+    /// An approver: the e-mail address of somebody who has signed in, ISSUER:SUBJECT, or a member's name. List at least two
+    #[arg(long = "approver", value_name = "PERSON", value_delimiter = ',', required_unless_present = "off")]
+    pub approvers: Vec<String>,
+    /// Let this token, or the logins of ISSUER/RULE, rotate secrets without approval
+    #[arg(long = "rotator", value_name = "TOKEN", value_delimiter = ',')]
+    pub rotators: Vec<String>,
+    /// Let the logins of this rule change anything but the protection without approval
+    #[arg(long = "pipeline", value_name = "ISSUER/RULE", value_delimiter = ',')]
+    pub pipelines: Vec<String>,
+    /// End the protection
+    #[arg(long, conflicts_with_all = ["approvers", "rotators", "pipelines"])]
+    pub off: bool,
 }
 
 /// Where a store or an app belongs.

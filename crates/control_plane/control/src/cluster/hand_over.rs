@@ -192,7 +192,8 @@ async fn try_each_node(
     // Do not audit the request on this node, because the node that it is forwarded to writes the audit entry.
     call.lock_trace().audited_elsewhere = true;
 
-    let requirement = Requirement::find(operation, &content);
+    let requirement =
+        Requirement::find(operation, &content).or(call.proposal_note.as_ref().map(|_| Requirement::PROPOSAL));
     let mut failure = HandOverError::NotAccepted;
     let deadline = core.clock.monotonic().saturating_add(call.time_left(core));
     for (nodes_left, (node, address)) in (1..=nodes.len() as u32).rev().zip(nodes) {
@@ -206,9 +207,10 @@ async fn try_each_node(
             cluster: core.cluster.as_bytes().to_vec(),
             from: core.node.get(),
             to: node.get(),
-            operation: requirement.map_or_else(|| operation.to_owned(), Requirement::name_operation),
+            operation: requirement.map_or_else(|| operation.to_owned(), |needed| needed.name_call(operation)),
             message: content.to_vec(),
             request_content: call.request_content.as_deref().cloned().unwrap_or_default(),
+            proposal_note: call.proposal_note.clone(),
             token: token.to_vec(),
             peer: call.origin.peer.clone(),
             request: call.origin.request.clone(),

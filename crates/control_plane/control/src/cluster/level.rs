@@ -110,6 +110,7 @@ fn runs_below_minimum(body: &CommandBody) -> bool {
         Right::ManageAccounts
         | Right::ManageStores
         | Right::ManageSecrets
+        | Right::Propose
         | Right::SetQuota
         | Right::DeployWorkers
         | Right::ManageDomains

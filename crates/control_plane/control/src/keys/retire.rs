@@ -20,7 +20,7 @@ use state::{
     record::{DekRecord, KekEpochRecord, KekState, WrappedDek},
 };
 
-use super::client_secrets;
+use super::{client_secrets, proposals};
 use crate::{
     core::Core,
     error::{ApiError, IntoApi},
@@ -58,7 +58,11 @@ pub(super) async fn propose_next_step(core: &Core) -> Result<bool, ApiError> {
     }
 
     let Some((retired, active)) = find_due(core, &state, &epochs).await? else { return Ok(false) };
-    if let Some(body) = client_secrets::plan_reseal(core, &state, &retired)? {
+    let reseal = match client_secrets::plan_reseal(core, &state, &retired)? {
+        None => proposals::plan_reseal(core, &state, &retired)?,
+        found => found,
+    };
+    if let Some(body) = reseal {
         drop(state);
         return core.propose_own(body).await.map(|_| true);
     }

@@ -15,6 +15,7 @@ use crate::{
 
 /// How often the jobs poll for work.
 const INTERVAL: Duration = Duration::from_millis(500);
+const DEADLINES_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Caps the count of overdue reminders. A larger number would not be more useful.
 const OVERDUE_MAX: usize = 10_000;
@@ -28,6 +29,8 @@ pub(crate) fn start_jobs(core: &Arc<Core>) {
     leader.start(job("reset_time"), core.clone(), |core| step(continue_time_reset(core)));
     leader.start(job("rotate_ca"), core.clone(), |core| step(replace::maintain_authorities(core)));
     leader.start(job("retire_root_key"), core.clone(), |core| step(root_key::retire_if_due(core)));
+    let deadlines = Job { delay: DEADLINES_INTERVAL, ..Job::new("note_deadlines", DEADLINES_INTERVAL) };
+    leader.start(deadlines, core.clone(), |core| step(note_deadlines(core)));
 
     core.jobs.start(job("update_registry"), core.clone(), |core| step(report_address_and_level(core)));
     core.jobs.start(job("raise_level"), core.clone(), |core| step(level::raise_to_minimum(core)));
@@ -40,6 +43,13 @@ pub(crate) fn start_jobs(core: &Arc<Core>) {
 async fn purge_deleted(core: &Core) -> Result<(), ApiError> {
     while let Some(job) = core.consensus.local_state().next_job() {
         core.propose_own(CommandBody::Step { job }).await?;
+    }
+    Ok(())
+}
+
+async fn note_deadlines(core: &Core) -> Result<(), ApiError> {
+    while core.consensus.local_state().has_deadlines_to_note(core.consensus.time())? {
+        core.propose_own(CommandBody::NoteDeadlines).await?;
     }
     Ok(())
 }

@@ -1,12 +1,14 @@
 //! Environments: create and delete them, and choose the edges that can decrypt their values.
 
+mod protection;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use state::{
     CommandBody, CommandKind, EnvironmentChange, GrantScope, Reason, Right, State,
     limits::{EDGES_CHANGED_MAX, ENVELOPES_MAX, PAGE_MAX},
     read_all_pages,
-    record::{DomainSet, KekState, NodeRole, RuleResult},
+    record::{DomainSet, EnvironmentRef, KekState, NodeRole, RuleResult},
 };
 use types::{AccountId, EnvironmentName, KeyDomain, NodeId};
 use wire::{
@@ -15,6 +17,7 @@ use wire::{
     reason, v1,
 };
 
+pub(crate) use self::protection::PROTECT;
 use super::{
     cut_offs::CutOffs,
     lists::run_scan,
@@ -277,7 +280,11 @@ fn show(
     for store in state.list_stores_in(account, name)? {
         stores += u64::from(caller.sees_store(account, store) && state.store(store)?.is_some());
     }
+    let protection = state.protection(&EnvironmentRef { account, name: name.clone() })?.unwrap_or_default();
     Ok(v1::Environment {
+        approvers: protection.approvers.into_values().collect(),
+        rotators: protection.rotators.into_values().collect(),
+        pipelines: protection.pipelines.into_values().collect(),
         name: name.to_string(),
         label: domain.is_none(),
         stores,

@@ -16,6 +16,7 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt, stream::BoxStream};
 use prost::DecodeError;
+use state::{Reason, Right};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use types::RequestId;
@@ -29,7 +30,7 @@ pub(crate) use crate::request::{need::Need, supervise::Pending};
 use crate::{
     cluster::hand_over::hand_over,
     core::Core,
-    error::ApiError,
+    error::{ApiError, from_rejection},
     keys,
     request::{
         call::{Call, IdempotentRequest},
@@ -153,7 +154,12 @@ impl<M: Send, R: Send> Operation<M, R> {
         convert: fn(Pending<R>) -> Pending<T>,
     ) -> Pending<T> {
         call.need = Some(self.declaration.need);
+        let can_be_proposed =
+            self.prepare_change.is_some() && call.need.and_then(Need::right).is_some_and(Right::can_be_proposed);
         let work = match self.prepare_change {
+            _ if call.proposal_note.is_some() && self.declaration.changes && !can_be_proposed => {
+                Work::Detached(Err(from_rejection(Reason::NothingToApprove.into())))
+            }
             Some(prepare) => Work::Detached(prepare(self, core.clone(), call.clone(), message).map(convert)),
             None => Work::Attached {
                 run: convert(self.function.start(core.clone(), call.clone(), message)),

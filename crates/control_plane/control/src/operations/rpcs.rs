@@ -74,7 +74,9 @@ mod tests {
             assert_eq!(changes, may_change, "{name}");
             assert!(changes || *retry == "repeatable", "{name} has a request id");
             assert!(
-                !changes || need.right().is_some_and(|right| !right.roles().contains(Role::Reporter)),
+                !changes
+                    || name == "proposals.decide"
+                    || need.right().is_some_and(|right| !right.roles().contains(Role::Reporter)),
                 "{name} is open to Reporters"
             );
         }

@@ -36,6 +36,7 @@ use crate::{
     operations::{
         consequences::Consequences,
         planning::{Planned, Planning},
+        proposals,
     },
     request::{
         call::{Call, IdempotentRequest, PlannedCommand, own_call},
@@ -114,6 +115,7 @@ pub(crate) async fn commit_translated<T: Send, P: Into<PlannedCommand>>(
 fn needs_abandoning(error: &ApiError) -> bool {
     matches!(error.kind, ErrorKind::NotFound | ErrorKind::AlreadyExists | ErrorKind::Precondition)
         && error.retry_after.is_none()
+        && error.reason != wire::reason::PROPOSED
 }
 
 /// Makes a rejection final, unless `apply` has stored it. Returns false if another attempt has been decided meanwhile.
@@ -370,7 +372,7 @@ pub(super) fn apply_to_copy(
 
 fn apply_next(copy: &mut State, command: &Command) -> Result<Reply, ApiError> {
     let index = copy.applied_index().next().ok_or_else(|| error::broken("the log index overflowed"))?;
-    convert_check_result(copy.apply(index, command).map(|applied| applied.result))
+    convert_check_result(copy.try_out(index, command).map(|applied| applied.result))
 }
 
 impl Core {
@@ -383,6 +385,11 @@ impl Core {
     ) -> BoxFuture<'a, Result<Reply, ApiError>> {
         let PlannedCommand { body, modifiers } = planned.into();
         Box::pin(async move {
+            if let Principal::Proposer { token } = principal {
+                let reply = Box::pin(proposals::save(self, call, token, PlannedCommand { body, modifiers })).await?;
+                return proposals::stop_if_proposed(self, reply);
+            }
+
             crate::cluster::hold::check_write(self, body.kind())?;
             let mut modifiers = [call.modifiers.clone(), modifiers].concat();
             modifiers.extend(call.read_expected_effects()?);
@@ -521,7 +528,7 @@ impl Core {
             }
 
             repeat_warnings(call, &recorded);
-            recorded.result.map(Some).map_err(error::from_rejection)
+            proposals::stop_if_proposed(self, recorded.result.map_err(error::from_rejection)?).map(Some)
         })
     }
 

@@ -85,6 +85,8 @@ pub(crate) struct Call {
     pub(crate) modifiers: Vec<Modifier>,
     /// The unparsed [`wire::EXPECT_EFFECTS_METADATA`].
     pub(crate) expected_effects: Option<HeaderValue>,
+    /// Set if the caller wants its change to become a proposal. See [`wire::PROPOSE_METADATA`].
+    pub(crate) proposal_note: Option<String>,
 }
 
 #[derive(Clone)]
@@ -137,6 +139,7 @@ impl Call {
             resets_time: false,
             modifiers: Vec::new(),
             expected_effects: None,
+            proposal_note: None,
         }
     }
 
@@ -144,7 +147,8 @@ impl Call {
         let deadline = read_timeout(headers).map(|timeout| core.clock.monotonic().saturating_add(timeout));
         let expected_effects = headers.get(wire::EXPECT_EFFECTS_METADATA).cloned();
         let authorization = headers.get(http::header::AUTHORIZATION).cloned();
-        Self { deadline, expected_effects, authorization, ..Self::from_headers(core, headers, peer) }
+        let proposal_note = read_proposal_note(headers);
+        Self { deadline, expected_effects, authorization, proposal_note, ..Self::from_headers(core, headers, peer) }
     }
 
     /// Parses a call that the dashboard makes for a browser. Sessions are accepted only here, and certificates are
@@ -277,6 +281,15 @@ const RESPONSE_MARGIN_MAX: Duration = Duration::from_millis(100);
 fn read_timeout(headers: &HeaderMap) -> Option<Duration> {
     let timeout = wire::read_grpc_timeout(headers)?;
     Some(timeout - (timeout / 10).min(RESPONSE_MARGIN_MAX))
+}
+
+/// A note that cannot be read must not turn a proposal into a change, so it counts as empty.
+fn read_proposal_note(headers: &HeaderMap) -> Option<String> {
+    let note = headers.get(wire::PROPOSE_METADATA)?.clone();
+    let name = http::HeaderName::from_static(wire::PROPOSE_METADATA);
+    let metadata = tonic::metadata::MetadataMap::from_headers([(name, note)].into_iter().collect());
+    let bytes = metadata.get_bin(wire::PROPOSE_METADATA).and_then(|note| note.to_bytes().ok());
+    Some(String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned())
 }
 
 fn read_credential(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Credential {

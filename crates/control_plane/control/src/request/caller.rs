@@ -84,12 +84,19 @@ impl Caller {
         }
         Self::confine_backup(&rights, call)?;
 
+        // Any role suffices to propose a change to secrets. `apply` decides whether it does for this store.
+        let needs = call.need.and_then(Need::right);
+        let is_proposer = call.proposal_note.is_some() && needs.is_some_and(Right::can_be_proposed);
         Ok(Self {
-            principal: Principal::Operator { token: *hash },
+            principal: if is_proposer {
+                Principal::Proposer { token: *hash }
+            } else {
+                Principal::Operator { token: *hash }
+            },
             rights,
             places: state.store_places(),
             identity: CallerIdentity::Operator { name: token.name, token: token.token_id, expires: token.expires },
-            needs: call.need.and_then(Need::right),
+            needs: if is_proposer && needs == Some(Right::ManageSecrets) { Some(Right::Propose) } else { needs },
             trace: call.trace.clone(),
         })
     }

@@ -30,7 +30,8 @@ macro_rules! list_methods {
 wire::with_services!(list_methods);
 
 /// The writes whose retries are not compared, because they return no object of their own.
-const UNCOMPARED: [&str; 9] = [
+const UNCOMPARED: [&str; 10] = [
+    "decide_proposal",
     "change_rotator",
     "step_rotator",
     "revoke_logins",
@@ -296,6 +297,7 @@ async fn change_cluster(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, remove_node, RemoveNodeRequest { node: "edge-9" });
 
     send!(client, sent, set_environment, SetEnvironmentRequest { account: ACCOUNT, name: "prod" });
+    send!(client, sent, protect_environment, ProtectEnvironmentRequest { account: ACCOUNT, name: "prod", off: true });
     send!(client, sent, delete_environment, DeleteEnvironmentRequest { account: ACCOUNT, name: "prod" });
     send!(client, sent, create_domain, CreateDomainRequest { name: "eu" });
     send!(client, sent, change_key_settings, ChangeKeySettingsRequest { reseal_after_rotation: false });

@@ -5,7 +5,7 @@ pub(crate) mod detail;
 pub(crate) mod draft;
 pub(crate) mod history;
 pub(crate) mod overview;
-mod review;
+pub(super) mod review;
 mod values;
 
 use maud::{Html, html};

@@ -52,6 +52,10 @@ const NOTICES: &[(&str, &str)] = &[
         "Issuer saved, but the provider does not list one of its scopes. If sign-in fails, replace the issuer \
          without it.",
     ),
+    ("proposed", "Proposal saved. Nothing changes until it is approved."),
+    ("proposal-applied", "Approved, and applied."),
+    ("proposal-approved", "Your approval is saved."),
+    ("proposal-rejected", "Proposal rejected. Nothing was changed."),
     ("rule-created", "Rule added."),
     ("rule-deleted", "Rule deleted."),
 ];
@@ -62,6 +66,7 @@ pub(crate) enum Section {
     Secrets,
     Services,
     Rollouts,
+    Proposals,
     Fleet,
     Audit,
     Access,
@@ -157,6 +162,7 @@ impl<'a> Page<'a> {
             (Section::Secrets, "Secrets", "/secrets", request.may_anywhere::<v1::ListStoresRequest>()),
             (Section::Services, "Services", "/services", request.may_anywhere::<v1::ListConsumersRequest>()),
             (Section::Rollouts, "Rollouts", "/rollouts", request.may_anywhere::<v1::ListRolloutsRequest>()),
+            (Section::Proposals, "Proposals", "/proposals", request.may_anywhere::<v1::ListProposalsRequest>()),
             (Section::Fleet, "Fleet", "/fleet", request.may_anywhere::<v1::ListFleetRequest>()),
             (Section::Audit, "Audit", "/audit", request.may_anywhere::<v1::ListAuditRequest>()),
             (Section::Access, "Access", access, request.may_anywhere::<v1::ShowQuotaRequest>()),

@@ -218,7 +218,7 @@ fn describe_caller(view: &View<'_>, identity: Option<&Identity>, command: &Comma
         (Some(Identity::Node(node)), _) => AuditPrincipal::Node { node: *node },
         (None, Principal::Node { node }) => AuditPrincipal::Node { node },
         (Some(Identity::System), _) | (None, Principal::System) => AuditPrincipal::System,
-        (None, Principal::Operator { token }) => {
+        (None, Principal::Operator { token } | Principal::Proposer { token }) => {
             view.state.operator_by_token(token)?.as_ref().map_or(AuditPrincipal::Unknown, operator)
         }
     })

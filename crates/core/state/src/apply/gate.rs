@@ -73,15 +73,22 @@ pub(crate) fn identify_principal(state: &State, principal: Principal, now: UnixM
             Some(_) => reject(Reason::CallerNoControlNode { node }),
             None => reject(Reason::CallerNotRegistered { node }),
         },
-        Principal::Operator { token } => match state.operator_at(token, now)? {
+        Principal::Operator { token } | Principal::Proposer { token } => match state.operator_at(token, now)? {
             Some(operator) if state.is_suspended(&operator.token)? => reject(Reason::AccessSuspended),
             Some(operator) if operator.token.expires.is_none_or(|expires| now < expires) => {
-                Ok(Identity::Operator(Box::new(operator)))
+                let is_proposer = matches!(principal, Principal::Proposer { .. });
+                Ok(Identity::Operator(Box::new(Operator { is_proposer, ..operator })))
             }
             Some(operator) => reject(Reason::TokenExpired { token: operator.token.token_id }),
             None => reject(Reason::TokenUnknown),
         },
     }
+}
+
+/// Returns the identity with which a command runs.
+pub(crate) fn identify_actor(view: &View<'_>, principal: Principal, body: &CommandBody) -> Verdict<Identity> {
+    let caller = identify_principal(view.state, principal, view.time)?;
+    Ok(super::approval::find_proposer(view, &caller, body)?.unwrap_or(caller))
 }
 
 /// Checks that the caller has `right` on `target`.

@@ -38,6 +38,7 @@ pub struct Rehearsal {
 impl Rehearsal {
     /// The hash of the stand-in token. No real token has it.
     pub const STAND_IN: [u8; 32] = [0; 32];
+    const STAND_IN_ID: TokenId = TokenId::from_bytes([0; 16]);
 
     /// Begins a rehearsal for a caller with these grants.
     pub fn new(state: &State, grants: &[Grant], now: UnixMillis) -> Result<Self, Halt> {
@@ -45,7 +46,7 @@ impl Rehearsal {
         state.time = state.time.max(now);
 
         let stand_in = OperatorTokenRecord {
-            token_id: TokenId::from_bytes([0; 16]),
+            token_id: Self::STAND_IN_ID,
             name: PrincipalName::new("the-caller").map_err(|_| Halt::Broken { what: "a constant name is invalid" })?,
             grants: grants.iter().flat_map(widen_grant).collect(),
             created: state.time,
@@ -53,6 +54,11 @@ impl Rehearsal {
         };
         state.set_control(make_stand_in_key(), Some(stand_in.to_stored()));
         Ok(Self { state })
+    }
+
+    /// The stand-in checks a change that somebody else will make, such as a pipeline that needs no approval.
+    pub(crate) fn is_stand_in(operator: &crate::Operator) -> bool {
+        operator.token.token_id == Self::STAND_IN_ID
     }
 
     pub const fn state(&self) -> &State {

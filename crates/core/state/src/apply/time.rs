@@ -145,6 +145,12 @@ fn correct_records(view: &mut View<'_>, reset: TimeResetRecord) -> Verdict<Reply
             fix.clamp([&mut member.modified]);
         }
     })?;
+    batch.edit::<key::Proposal>(Keyspace::Proposal, |proposal| {
+        if proposal.created > fix.now {
+            fix.shift(&mut proposal.expires);
+        }
+        fix.clamp([&mut proposal.created]);
+    })?;
     batch.edit::<key::Trust>(Keyspace::Trust, |trust| {
         if trust.since > fix.now
             && let Some(former) = trust.former.last_mut()

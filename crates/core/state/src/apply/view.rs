@@ -17,7 +17,7 @@ use types::{
 
 use super::{Halt, Verdict, reject};
 use crate::{
-    AuditChange, ChangeSet, Content, Feature, Key, Keyspace, Modifier, Prefix, Reason, State, TypedKey,
+    AuditChange, ChangeSet, Content, Feature, Key, Keyspace, Modifier, Operator, Prefix, Reason, State, TypedKey,
     change_set::record_bytes,
     format::Stored,
     key::{self, RecordKey},
@@ -79,6 +79,12 @@ pub(crate) struct View<'a> {
     pub(crate) requests: RequestChanges,
     pub(crate) modifiers: &'a [Modifier],
     pub(crate) author: Option<&'a PrincipalName>,
+    /// The operator who has sent the command. That is not its author if it comes from a proposal.
+    pub(crate) caller: Option<&'a Operator>,
+    /// Those who have approved that proposal.
+    pub(crate) approvers: Vec<PrincipalName>,
+    /// The secrets whose values the command has copied.
+    pub(crate) copied: Vec<(StoreId, SecretId)>,
     /// The highest feature level among the optional fields that were written.
     pub(crate) level_of_fields: Option<FeatureLevel>,
     overlay: BTreeMap<Key, Pending<'a>>,
@@ -120,6 +126,9 @@ impl<'a> View<'a> {
             requests: RequestChanges { added: None, evicted: 0 },
             modifiers: &[],
             author: None,
+            caller: None,
+            approvers: Vec::new(),
+            copied: Vec::new(),
             level_of_fields: None,
             overlay: BTreeMap::new(),
             written: KeyspaceSet::EMPTY,

@@ -14,6 +14,7 @@ pub(crate) enum ObjectKind {
     Issuer,
     Member,
     Node,
+    Proposal,
     ReadGrant,
     Rule,
     Secret,
@@ -32,6 +33,7 @@ impl ObjectKind {
             Self::Issuer => "issuer ",
             Self::Member => "member ",
             Self::Node => "node ",
+            Self::Proposal => "proposal ",
             Self::ReadGrant => "read-grant ",
             Self::Rule => "rule ",
             Self::Secret => "secret ",
@@ -65,10 +67,10 @@ pub struct AuditField {
 impl AuditField {
     pub const ALLOWED_VARIABLE: Self = Self { object: ObjectKind::App, name: "allowed_variable" };
     pub const RENAMED_TO: Self = Self { object: ObjectKind::App, name: "renamed_to" };
-    pub(crate) const BINDING_TARGET: Self = Self { object: ObjectKind::Binding, name: "target" };
+    pub const BINDING_TARGET: Self = Self { object: ObjectKind::Binding, name: "target" };
     pub(crate) const ROLE: Self = Self { object: ObjectKind::Member, name: "role" };
     pub const VERSION: Self = Self { object: ObjectKind::Secret, name: "version" };
-    pub(crate) const CANDIDATE: Self = Self { object: ObjectKind::Secret, name: "candidate" };
+    pub const CANDIDATE: Self = Self { object: ObjectKind::Secret, name: "candidate" };
     pub const SCOPES: Self = Self { object: ObjectKind::Secret, name: "scopes" };
     pub(crate) const COMMENT: Self = Self { object: ObjectKind::Secret, name: "comment" };
     pub const STORE_SCOPES: Self = Self { object: ObjectKind::Store, name: "scopes" };
@@ -76,6 +78,11 @@ impl AuditField {
     pub const STORE_ENVIRONMENT: Self = Self { object: ObjectKind::Store, name: "environment" };
     pub const NODE_ENVIRONMENT: Self = Self { object: ObjectKind::Node, name: "environment" };
     pub const STORE_VERSIONS: Self = Self { object: ObjectKind::Store, name: "versions" };
+    pub const EXPIRING: Self = Self { object: ObjectKind::Secret, name: "expiring" };
+    pub const ROTATION_DUE: Self = Self { object: ObjectKind::Secret, name: "rotation_due" };
+    pub const PROPOSAL_STATE: Self = Self { object: ObjectKind::Proposal, name: "state" };
+    pub const PROPOSED_BY: Self = Self { object: ObjectKind::Proposal, name: "proposed_by" };
+    pub const APPROVED_BY: Self = Self { object: ObjectKind::Proposal, name: "approved_by" };
 
     /// Every credential has this property for as long as it exists.
     pub(crate) const fn expiry(object: ObjectKind) -> Self {
@@ -95,6 +102,11 @@ impl AuditChange {
     /// Returns the name of the environment, if this change is about one.
     pub fn read_environment(&self) -> Option<&str> {
         self.object.strip_prefix(ObjectKind::Environment.prefix())
+    }
+
+    /// The object without its kind.
+    pub fn name_object(&self) -> &str {
+        self.object.split_once(' ').map_or(&self.object, |(_, name)| name)
     }
 
     pub fn is_of_store(&self) -> bool {

@@ -376,6 +376,19 @@ kinds! {
         audit Update [], retry Reply, issues Nothing, backup Valid;
     AbandonRequest = 172, "abandon-request", level 12, needs ReadMetadata on Nothing,
         audit Routine [], retry Reply, issues Nothing, backup Valid;
+    Protect = 173, "protect-environment", level 12, needs ManageDomains on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid;
+    // The caller of these three needs the right in any scope.
+    Propose = 174, "propose", level 12, needs Propose on Nothing,
+        audit Create [], retry Reply, issues Nothing, backup Valid;
+    ApproveProposal = 175, "approve-proposal", level 12, needs Propose on Nothing,
+        audit Update [], retry Reply, issues Nothing, backup Valid;
+    RejectProposal = 176, "reject-proposal", level 12, needs Propose on Nothing,
+        audit Update [], retry Reply, issues Nothing, backup Outdated;
+    ResealProposal = 177, "reseal-proposal", level 12, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid;
+    NoteDeadlines = 178, "note-deadlines", level 12, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid;
 }
 
 impl CommandKind {

@@ -10,7 +10,7 @@ use types::{FeatureLevel, Position, PrincipalName, SecretId, SecretName, StoreId
 use super::access::{IssuerEdit, RuleMatch};
 use crate::{
     Etag, Feature, NewIngredient, StorageEdit,
-    record::{ChangeStamp, OriginRecord, VersionRef},
+    record::{ChangeStamp, OriginRecord, ProposalId, VersionRef},
 };
 
 /// An option or precondition attached to a command. Variants are encoded by index, so add new ones at the end.
@@ -69,9 +69,16 @@ pub enum Modifier {
     KeepWarnings(Vec<u8>),
     /// The proposer has verified a signature by this recovery key, which must still be the cluster's.
     ExpectRecoveryKey([u8; 32]),
+    /// The command is that of this proposal, and the caller gives the last approval that it needs.
+    Approve(ProposalId),
 }
 
 impl Modifier {
+    /// False for those that only concern one request.
+    pub const fn is_part_of_proposal(&self) -> bool {
+        !matches!(self, Self::KeepTokenCopy(_) | Self::KeepWarnings(_) | Self::ExpectEffects(_) | Self::Approve(_))
+    }
+
     /// The lowest feature level at which every node can decode the modifier.
     #[deny(clippy::wildcard_enum_match_arm)]
     pub fn level(&self) -> FeatureLevel {
@@ -92,6 +99,7 @@ impl Modifier {
             Self::LeaveOutdated => Feature::BuiltValueGuard.level(),
             Self::KeepWarnings(_) => Feature::KeptWarnings.level(),
             Self::ExpectRecoveryKey(_) => Feature::ReplaceableRecoveryKey.level(),
+            Self::Approve(_) => Feature::Approval.level(),
             Self::EditStorage(_) => Feature::ByteLimits.level(),
             Self::ExpectLostAccess(_) | Self::OnlyNewBindings | Self::Plain(_) | Self::JoinRules(_) => {
                 Feature::Modifiers.level()

@@ -20,6 +20,18 @@ pub struct SealedInput {
     pub sealed: SealedValue,
 }
 
+impl SealedInput {
+    /// Leaves only what stays the same when the value is sealed again.
+    pub(crate) fn forget_ciphertext(&mut self) {
+        let mut empty = vec![0; SealedValue::HEADER_BYTES + SealedValue::TAG_BYTES];
+        empty[0] = SealedValue::FORMAT;
+        self.dek = DekId::from_bytes([0; 16]);
+        if let Ok(empty) = SealedValue::from_bytes(empty) {
+            self.sealed = empty;
+        }
+    }
+}
+
 /// A secret to create, with its first value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewSecret {

@@ -193,6 +193,7 @@ impl CommandBody {
             | Self::DeleteEnvironment { account, .. }
             | Self::MintDek { account, .. } => Target::Account(*account),
             Self::SetEnvironment(change) => Target::Account(change.account),
+            Self::Protect { environment, .. } => Target::Account(environment.account),
             Self::EditLimits { account, .. } => account.map_or(Target::Cluster, Target::Account),
             Self::CreateStore { account, store, .. }
             | Self::CreateStoreInDomain { account, store, .. }
@@ -385,6 +386,11 @@ impl CommandBody {
             | Self::PurgeCandidates
             | Self::ResumeAccess
             | Self::AbandonRequest
+            | Self::Propose(_)
+            | Self::ApproveProposal { .. }
+            | Self::RejectProposal { .. }
+            | Self::ResealProposal { .. }
+            | Self::NoteDeadlines
             | Self::ReplaceRecoveryKey(_)
             | Self::StepRecoveryKey(_)
             | Self::RotateRoot

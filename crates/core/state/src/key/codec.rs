@@ -189,6 +189,7 @@ parts!(
     Position: |at, key| key.part(&at.generation).part(&at.revision),
     |key| Some(Self::new(key.next()?, key.next()?))
 );
+parts!(crate::record::ProposalId: |id, key| key.part(&id.0), |key| key.next().map(Self));
 parts!(JobId: |job, key| key.part(&job.index()), |key| key.next().map(Self::new));
 parts!(
     AccountId, DekId, RequestId, SecretId, StoreId, TokenId, ValueId, WorkerVersionId:

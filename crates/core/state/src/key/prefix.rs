@@ -79,6 +79,10 @@ impl Prefix {
         Self(Writer::new(Keyspace::Environment).part(&account).end_prefix())
     }
 
+    pub(crate) fn proposal_parts(id: crate::record::ProposalId) -> Self {
+        Self(Writer::new(Keyspace::ProposalPart).part(&id).end_prefix())
+    }
+
     pub(crate) fn listings(account: AccountId) -> Self {
         Self(Writer::new(Keyspace::Listing).part(&account).end_prefix())
     }

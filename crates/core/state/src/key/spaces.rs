@@ -14,7 +14,7 @@ use super::{
     BoundTo, EnvelopeHolder, JobId, Key, KeyError, ReminderKind, RequestOwner, ValueSlot,
     codec::{Reader, Writer},
 };
-use crate::{FormatError, MemberRef, RuleRef, format::Stored, limits, record};
+use crate::{FormatError, MemberRef, RuleRef, format::Stored, limits, record, record::ProposalId};
 
 /// A key that knows the type of its record.
 pub(crate) trait RecordKey: Into<TypedKey> + Clone {
@@ -369,6 +369,12 @@ keyspaces! {
     0xcb => RecoveryUse: record::RecoveryUseRecord,
     /// The last replacement of the recovery key, one record.
     0xcc => RecoveryJob: record::RecoveryJobRecord,
+    /// The protected environments.
+    0xcd => Protection { account: AccountId, name: EnvironmentName }: record::ProtectionRecord,
+    /// The open proposals, and those that have ended most recently.
+    0xce => Proposal { id: ProposalId }: record::ProposalRecord,
+    /// The encoded commands of pending proposals, in parts.
+    0xcf => ProposalPart { id: ProposalId, number: u32 }: Vec<u8>,
     /// The summary of the node registry, one record.
     0xd0 => Registry: record::RegistryRecord,
     /// The active nodes by name.
@@ -395,6 +401,8 @@ keyspaces! {
     0xdb => NodeMachine { node: NodeId }: [u8; 32],
     /// Machines that are banned from rejoining, each with the revoked edge that ran on it.
     0xdc => BarredMachine { machine: [u8; 32] }: NodeId,
+    /// The `Due` records for which an event was made.
+    0xdd => Announced { at: UnixMillis, kind: ReminderKind, store: StoreId, secret: SecretId }: (),
     /// New tokens, each encrypted for the caller that may retry its request.
     0xde => TokenCopy { issued: UnixMillis, caller: TokenId, request: RequestId }: Vec<u8>,
     /// The ids and versions in the responses to cached requests.

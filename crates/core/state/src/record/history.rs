@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 use types::{Position, PrincipalName, SecretId, SecretName, SecretScopes, StoreId, UnixMillis, Version};
 
-use crate::format::stored;
+use crate::{format::stored, optional::optional_fields};
 
 /// What one command did to one store, stored under the store and the command's position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,8 +15,17 @@ pub struct ChangeRecord {
     pub author: Option<PrincipalName>,
     pub cause: ChangeCause,
     pub secrets: Vec<ChangedSecret>,
+    #[serde(skip)]
+    pub extras: ChangeExtras,
 }
-stored!(ChangeRecord, "a change record");
+stored!(ChangeRecord, "a change record", optional extras);
+
+optional_fields! {
+    ChangeExtras {
+        /// Set if the author has proposed the change.
+        1 => approvers: Vec<PrincipalName>, level 12;
+    }
+}
 
 /// Variants are encoded by index, so add new ones at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -68,7 +68,7 @@ stored!(ResealRecord, "a reseal record");
 
 /// Lists every key domain in which a value was ever sealed, and since when. Stored under the secret and value id. Only
 /// values that were copied or moved to another domain have this record.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OriginRecord {
     pub domains: Vec<(KeyDomain, UnixMillis)>,
 }

@@ -19,7 +19,7 @@ use types::{
 };
 
 use super::{Arguments, Declaration, List, Optional, Rejection, RejectionKind};
-use crate::{JobId, MemberRef, RuleRef};
+use crate::{JobId, MemberRef, RuleRef, record::ProposalId};
 
 macro_rules! reasons {
     ($($number:literal $reason:ident $({ $($argument:ident: $type:ty),* })?: $kind:ident, $wording:literal;)*) => {
@@ -727,4 +727,31 @@ reasons! {
          through the Worker";
     837 OwnSecretsNotStaged: Precondition,
         "the store for Worker secrets cannot have a rollout plan, because its secrets change with Worker deployments";
+
+    // Protected environments and proposals.
+    900 ApprovalNeeded { environment: EnvironmentName, object: String }: Denied,
+        "the environment {environment} is protected, so a second person must approve this change to {object}";
+    901 NothingToApprove: Precondition,
+        "this request changes nothing that needs approval, so it cannot be proposed. Nothing was done";
+    902 CannotBeProposed { command: &'static str }: Precondition,
+        "{command} takes several requests, so it cannot be proposed; the protection can name a pipeline or a rotator for it";
+    903 NoProposal { proposal: ProposalId }: NotFound, "no proposal {proposal}";
+    904 ProposalEnded { proposal: ProposalId, state: &'static str }: Precondition, "the proposal {proposal} is already {state}";
+    905 ProposalOutdated { proposal: ProposalId }: Precondition,
+        "something that the proposal {proposal} depends on has changed, so it cannot be applied; it must be proposed again";
+    906 ProposalChanged: Reseal, "the proposal has changed in the meantime";
+    907 OwnProposal { proposal: ProposalId }: Denied, "the proposal {proposal} is your own, so somebody else must approve it";
+    908 NotAnApprover { principal: PrincipalName, proposal: ProposalId }: Denied,
+        "{principal} is not an approver for the proposal {proposal}";
+    909 ProposerGone { proposal: ProposalId, proposer: PrincipalName }: Precondition,
+        "the token with which {proposer} made the proposal {proposal} is no longer valid; it must be proposed again";
+    910 ProposalNeedsOperator: Denied, "only an operator can make or decide a proposal";
+    911 ProposalNoteTooLong { max: usize }: InvalidArgument, "a proposal's note can have at most {max} bytes";
+    912 TooManyOwnProposals { max: usize }: QuotaExceeded, "you have {max} open proposals; reject one that is no longer needed";
+    913 TooManyProposals { max: usize, max_mib: u64 }: QuotaExceeded,
+        "the account's open proposals are limited to {max} with {max_mib} MiB together; approve or reject some";
+    914 TooFewApprovers { min: usize }: InvalidArgument, "a protected environment needs at least {min} approvers";
+    915 TooManyParties { max: usize }: InvalidArgument, "a protection can name at most {max} approvers, rotators and pipelines";
+    916 ExemptRuleIsForPeople { rule: RuleRef }: InvalidArgument,
+        "the rule {rule} signs people in, so it cannot stand for a pipeline or a rotator";
 }

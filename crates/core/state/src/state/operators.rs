@@ -24,9 +24,11 @@ pub struct Operator {
     pub terms: Option<TokenTermsRecord>,
     pub rights: Rights,
     /// The additional members of a login that matched several rules.
-    joined: Vec<MemberRef>,
+    pub(crate) joined: Vec<MemberRef>,
     /// The times at which one of its roles expires.
     pub(crate) role_expiries: BTreeSet<UnixMillis>,
+    /// Its command is that of a proposal.
+    pub(crate) is_proposer: bool,
 }
 
 impl Operator {
@@ -44,7 +46,7 @@ impl Operator {
                 Rights::new(terms.permission, grants, &terms.reach, places)
             }
         };
-        Self { token, terms, rights, joined: Vec::new(), role_expiries: BTreeSet::new() }
+        Self { token, terms, rights, joined: Vec::new(), role_expiries: BTreeSet::new(), is_proposer: false }
     }
 
     /// The member whose roles the token has.

@@ -88,6 +88,10 @@ prop_compose! {
         match keyspace {
             Keyspace::Settings => TypedKey::Settings,
             Keyspace::Environment => TypedKey::Environment { account, name: domain.as_str().parse().unwrap() },
+            Keyspace::Protection => TypedKey::Protection { account, name: domain.as_str().parse().unwrap() },
+            Keyspace::Proposal => TypedKey::Proposal { id: state::record::ProposalId::from_random(one) },
+            Keyspace::ProposalPart => TypedKey::ProposalPart { id: state::record::ProposalId::from_random(one), number: small },
+            Keyspace::Announced => TypedKey::Announced { at: UnixMillis::new(large), kind: ReminderKind::ALL[0], store, secret },
             Keyspace::FormerName => TypedKey::FormerName { consumer },
             Keyspace::RecoveryEnvelope => {
                 TypedKey::RecoveryEnvelope { domain: types::KeyDomain::global(), epoch: types::KekEpoch::new(u32::MAX) }

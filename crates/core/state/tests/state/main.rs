@@ -2,6 +2,7 @@
 //! change.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test fails by panicking")]
 
+mod approval;
 mod churn;
 mod creators;
 mod expired_tokens;

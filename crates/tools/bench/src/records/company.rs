@@ -62,6 +62,25 @@ impl Company {
         Ok(Self { records: records.clone(), team: records.operator.token(Token::new(token)?), apps })
     }
 
+    /// Adds a protected environment, so that each write is checked against it.
+    pub(crate) async fn protect_another_environment(&self) -> Result<()> {
+        let operator = &self.records.operator;
+        let account = self.records.account.to_string();
+        let approvers = Vec::from(["ana", "ben"].map(str::to_owned));
+        for name in approvers.clone() {
+            let member = Some(v1::MemberRef { account: account.clone(), name });
+            operator.create_member(v1::CreateMemberRequest { member, ..Default::default() }).await?;
+        }
+
+        let name = "protected".to_owned();
+        let request = v1::SetEnvironmentRequest { account: account.clone(), name: name.clone(), ..Default::default() };
+        operator.set_environment(request).await?;
+        operator
+            .protect_environment(v1::ProtectEnvironmentRequest { account, name, approvers, ..Default::default() })
+            .await?;
+        Ok(())
+    }
+
     /// Writes a new value to one of the team's apps.
     pub(crate) async fn write(&self, turn: u32) -> Result<()> {
         self.own_app(turn).set_through(&self.team, 0).await.map(drop)

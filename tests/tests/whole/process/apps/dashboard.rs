@@ -7,7 +7,7 @@ fn account_path(cluster: &SharedCluster, rest: &str) -> String {
 }
 
 /// Finds the name of the field that replaces a variable's value.
-fn find_field(page: &str, variable: &str) -> String {
+pub(super) fn find_field(page: &str, variable: &str) -> String {
     let names = page.split("<textarea").skip(1).filter_map(|rest| rest.split_once("name=\"")?.1.split('"').next());
     names.into_iter().find(|name| name.ends_with(&format!(":{variable}"))).unwrap().to_owned()
 }
@@ -110,7 +110,7 @@ async fn pages_of_a_store_and_a_consumer_link_to_their_own_app() {
 }
 
 /// Finds the base in the button that confirms a review.
-fn find_base(review: &str) -> String {
+pub(super) fn find_base(review: &str) -> String {
     review.split_once("name=\"base\" value=\"").unwrap().1.split('"').next().unwrap().to_owned()
 }
 

@@ -23,6 +23,7 @@ struct ChangeJson {
     change: String,
     time: String,
     author: Option<String>,
+    approved_by: Vec<String>,
     cause: &'static str,
     reverts: Option<String>,
     promoted_from: Option<String>,
@@ -31,7 +32,7 @@ struct ChangeJson {
 }
 
 #[derive(Serialize)]
-struct VariableJson {
+pub(crate) struct VariableJson {
     name: Option<String>,
     action: &'static str,
     old_version: Option<u64>,
@@ -82,6 +83,7 @@ impl From<&v1::AppChange> for ChangeJson {
             change: format_position(change.id),
             time: format_time(change.time_ms),
             author: non_empty(change.author.clone()),
+            approved_by: change.approved_by.clone(),
             cause,
             reverts: change.reverted.map(|reverted| Position::from(reverted).to_string()),
             promoted_from: non_empty(change.promoted_from.clone()),
@@ -120,7 +122,7 @@ pub(super) async fn list(session: &Session, app: &str) -> Result<(), Failure> {
 }
 
 fn describe_heading(change: &v1::AppChange) -> String {
-    let author = escape_invisible(describe_author(change));
+    let author = escape_invisible(&describe_author(change)).into_owned();
     let heading = format!(
         "{}  {}  {author}  {}",
         format_position(change.id),
@@ -136,7 +138,7 @@ fn print_change(out: Output, change: &v1::AppChange) -> Result<(), Failure> {
     out.line("")
 }
 
-fn print_variables(out: Output, rows: &[v1::SecretChange]) -> Result<(), Failure> {
+pub(crate) fn print_variables(out: Output, rows: &[v1::SecretChange]) -> Result<(), Failure> {
     let width = rows.iter().map(|row| name_secret(row).len()).max().unwrap_or_default();
     for row in rows {
         let mut sides = Vec::from_iter(describe_sides(row, CHARACTERS_SHOWN).into_iter().flatten());

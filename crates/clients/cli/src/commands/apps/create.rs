@@ -42,6 +42,12 @@ pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), 
     };
     let name = name.as_str().parse::<StoreName>().map_err(misused)?.to_string();
     check_options(arguments)?;
+    if access.names_local_reader() {
+        session.forbid_proposal(super::LOCAL_RULE)?;
+    }
+    if arguments.like.is_some() {
+        session.forbid_proposal("--like makes several: create the app, and then use `cinnabar app promote`")?;
+    }
 
     // Read and validate the file to import.
     let import =
@@ -251,6 +257,10 @@ impl Creation<'_> {
             return self.create_with_values(new).await;
         }
 
+        if self.has_settings() && !new.is_empty() {
+            self.session
+                .forbid_proposal("the app exists: use `cinnabar secret import`, and change its settings apart")?;
+        }
         let receipt = if self.has_settings() { self.change_settings().await? } else { None };
         if new.is_empty() {
             return Ok(receipt);
@@ -323,6 +333,9 @@ impl Creation<'_> {
     async fn create_with_values(&self, mut new: Vec<Entry>) -> Result<Option<v1::Receipt>, Failure> {
         let AppCreate { plain, reading, .. } = self.arguments;
         let rest = new.split_off(imports::count_first_call(&new));
+        if !rest.is_empty() {
+            self.session.forbid_proposal(imports::TOO_LARGE_FOR_PROPOSAL)?;
+        }
         // The server allows the names of the values that it gets.
         let allow = self.list_names_to_allow(&rest);
 

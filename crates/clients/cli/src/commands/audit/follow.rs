@@ -6,12 +6,7 @@
 //! **Failure**: an outage is retried for ten minutes. A gap in the log, a different log, a rejected token or a failed
 //! write stops the command at once.
 
-use std::{
-    fs::{self, File},
-    io,
-    path::Path,
-    time::Duration,
-};
+use std::{path::Path, time::Duration};
 
 use audit_file::AuditLine;
 use cli_core::{Context, Failure, Following, Session};
@@ -24,6 +19,7 @@ use wire::{
 };
 
 use super::sink::Sink;
+use crate::commands::cursor_file::CursorFile;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// While catching up, the cursor is saved after this many entries. That bounds what a pipe gets again after a crash.
@@ -51,7 +47,7 @@ struct Follower<'a> {
     client: Client,
     filter: v1::AuditFilter,
     sink: Sink,
-    cursor_file: &'a Path,
+    cursor_file: CursorFile<'a>,
     /// The last entry that was written, or that the filter skipped.
     cursor: Option<v1::AuditHead>,
     saved: Option<v1::AuditHead>,
@@ -66,9 +62,9 @@ pub(super) async fn run(
     let session = &session.pin_context()?.for_service();
     let context = session.context()?;
     let client = session.control()?;
-    let _lock = lock_cursor(cursor_file)?;
+    let cursor_file = CursorFile::lock(cursor_file, "export")?;
     let mut sink = Sink::open(output, session.out)?;
-    let saved = read_cursor(cursor_file)?;
+    let saved = read_cursor(&cursor_file)?;
 
     // After a crash, the file may be ahead of the cursor.
     let cursor = [saved.clone(), sink.recover_last_entry()?].into_iter().flatten().max_by_key(|head| head.sequence);
@@ -187,32 +183,16 @@ impl Follower<'_> {
         }
 
         self.sink.wait_until_delivered().await?;
-        let text = format!("{}:{}\n", cursor.sequence, cursor.hash);
-        disk::replace_file(self.cursor_file, text.as_bytes(), None)
-            .map_err(|error| explain_cursor_error(self.cursor_file, &error))?;
+        self.cursor_file.save(&format!("{}:{}", cursor.sequence, cursor.hash))?;
         self.saved.clone_from(&self.cursor);
         Ok(())
     }
 }
 
-/// Keeps a second follower from using the same cursor. The lock is on a separate file, because the cursor file is
-/// replaced.
-fn lock_cursor(cursor_file: &Path) -> Result<File, Failure> {
-    let lock = File::create(cursor_file.with_added_extension("lock"))
-        .map_err(|error| explain_cursor_error(cursor_file, &error))?;
-    lock.try_lock().map_err(|_| Failure::failed(format!("another export is using {}", cursor_file.display())))?;
-    Ok(lock)
-}
-
 /// Reads `SEQUENCE:HASH`, the form that `audit verify --head` takes. Returns `None` if the file does not exist.
-fn read_cursor(path: &Path) -> Result<Option<v1::AuditHead>, Failure> {
-    let bytes = match fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        read => read.map_err(|error| explain_cursor_error(path, &error))?,
-    };
-
-    let text = types::decode_text(&bytes).unwrap_or_default();
-    if let Some((sequence, hash)) = text.trim().split_once(':')
+fn read_cursor(file: &CursorFile<'_>) -> Result<Option<v1::AuditHead>, Failure> {
+    let Some(text) = file.read()? else { return Ok(None) };
+    if let Some((sequence, hash)) = text.split_once(':')
         && let Ok(sequence) = sequence.parse()
         && let Ok(hash) = hash.parse::<types::Hash>()
     {
@@ -220,10 +200,6 @@ fn read_cursor(path: &Path) -> Result<Option<v1::AuditHead>, Failure> {
     }
     Err(Failure::usage(format!(
         "{} is not a cursor file, which holds SEQUENCE:HASH: choose a new file",
-        path.display()
+        file.path.display()
     )))
-}
-
-fn explain_cursor_error(path: &Path, error: &io::Error) -> Failure {
-    Failure::failed(format!("cannot use the cursor file {}: {error}", path.display()))
 }

@@ -420,7 +420,7 @@ impl Import<'_> {
         }
 
         let calls = write::split_into_calls(&store, self.take_puts(&mut plan, &scopes), arguments)?;
-        write::warn_if_split(session, &calls);
+        write::warn_if_split(session, &calls)?;
 
         let is_changed = |secret: &&v1::Secret| {
             plan.stored.get(&secret.name).is_some_and(|old| old.version_to_replace() != secret.version_to_replace())

@@ -19,6 +19,8 @@ const CALL_BYTES_MAX: usize = 4 << 20;
 pub(super) const TOO_LARGE_FOR_ROLLOUT: &str =
     "the file is too large for one rollout, so nothing was written: import a smaller one, or use --now";
 
+pub(crate) const TOO_LARGE_FOR_PROPOSAL: &str = "the file is too large for one: split it";
+
 /// Builds as few calls as possible, with the rollout plan from the command line.
 pub(super) fn split_into_calls(
     store: &v1::StoreRef,
@@ -106,8 +108,9 @@ pub(crate) fn count_first_call(entries: &[import_file::Entry]) -> usize {
     fitting.count()
 }
 
-pub(super) fn warn_if_split(session: &Session, calls: &[v1::WriteSecretsRequest]) {
+pub(super) fn warn_if_split(session: &Session, calls: &[v1::WriteSecretsRequest]) -> Result<(), Failure> {
     if calls.len() > 1 {
+        session.forbid_proposal(TOO_LARGE_FOR_PROPOSAL)?;
         session.out.warn(&format!(
             "warning: this import is split into {} changes, each limited to {CALL_SECRETS_MAX} secrets and {} MiB \
              of values. Services may see a partial import. Use a smaller file for secrets that must change \
@@ -116,6 +119,7 @@ pub(super) fn warn_if_split(session: &Session, calls: &[v1::WriteSecretsRequest]
             CALL_BYTES_MAX >> 20
         ));
     }
+    Ok(())
 }
 
 /// Sends the calls in order, prints what was written, and returns the receipt of the last write. With `wait`, also

@@ -171,6 +171,7 @@ impl<'a> AppHistory<'a> {
             id: Some(position.into()),
             time_ms: change.time.get(),
             author: change.author.clone().map(String::from).unwrap_or_default(),
+            approved_by: change.extras.approvers.iter().flatten().map(ToString::to_string).collect(),
             ..Default::default()
         };
         if store != self.app.record.store {

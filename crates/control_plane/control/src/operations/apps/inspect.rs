@@ -95,6 +95,9 @@ impl AppView<'_> {
             instances_left_out: instances_left_out as u32,
             nodes: Vec::from_iter(survey.list_nodes_of(consumer)),
             unreported: survey.list_unreported(&all_variables),
+            is_protected: self.state.place_of_store(record.store)?.environment.is_some_and(|name| {
+                self.state.is_protected(&state::record::EnvironmentRef { account: consumer.account, name })
+            }),
             store_is_shared: self.state.is_bound_by_others(record.store, consumer),
             ..Default::default()
         };

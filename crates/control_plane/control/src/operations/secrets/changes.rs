@@ -99,7 +99,8 @@ impl ChangeView<'_> {
         let is_admin = self.caller.has_role(Right::ManageSecrets, GrantScope::Store(self.account, self.store));
         self.states.iter().find_map(|state| {
             let record = state.secret_even_deleted(self.store, id).ok()??;
-            let is_current = record.current == version && state.secret(self.store, id).ok()?.is_some();
+            let is_current = (record.current == version || record.candidate == Some(version))
+                && state.secret(self.store, id).ok()?.is_some();
             if is_admin || is_current { self.open_version(state, id, &record, version) } else { None }
         })
     }

@@ -67,7 +67,9 @@ impl<'a> Comparer<'a> {
     }
 
     fn has_read_grant(&self, id: SecretId, record: &SecretRecord, scopes: ScopeSet) -> bool {
-        let Principal::Operator { token } = self.caller.principal() else { return false };
+        let (Principal::Operator { token } | Principal::Proposer { token }) = self.caller.principal() else {
+            return false;
+        };
         let now = keys::now(self.core, self.state);
         let granted = self.granted.get_or_init(|| self.state.list_granted_consumers(token, now).unwrap_or_default());
 

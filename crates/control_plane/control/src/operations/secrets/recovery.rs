@@ -88,6 +88,12 @@ fn prepare(
         }
         plans.push(plan);
     }
+
+    if call.proposal_note.is_some() && plans.iter().map(|plan| plan.steps.len()).sum::<usize>() > 1 {
+        let message =
+            "this recovery takes several changes, so it cannot be proposed: name one secret, or a smaller store";
+        return Err(ApiError::new(ErrorKind::Precondition, message));
+    }
     Ok((reply, plans))
 }
 

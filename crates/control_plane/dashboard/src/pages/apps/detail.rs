@@ -8,8 +8,8 @@ use wire::{
 };
 
 use super::{
-    By, LABELS, begin_page, find, history, label_in_project, make_url, name_of, render_label_fields, shows_history,
-    url_of, values,
+    By, LABELS, begin_page, find, history, label_in_project, make_url, name_of, render_label_fields, review::Editing,
+    shows_history, url_of, values,
 };
 use crate::{
     pages::{access, consumers, services},
@@ -25,7 +25,8 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let reply = request.call(v1::ShowAppRequest { consumer: consumers::consumer_ref(request)? }).await?;
     let app = reply.app.clone().unwrap_or_default();
     let name = name_of(&app);
-    let (environments, may_write) = futures::try_join!(render_environments(request, &app), may_write(request, &app))?;
+    let editing = choose_editing(request, &app, reply.is_protected);
+    let (environments, editing) = futures::try_join!(render_environments(request, &app), editing)?;
 
     let actions = html! {
         a.button href=(services::make_url(request, "")) { "Bindings and tokens" }
@@ -36,13 +37,13 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         @if request.may_within::<v1::DeleteAppRequest>() { (render_delete_dialog(request, &name, reply.store_is_shared)) }
     };
 
-    let page = begin_page(request, &name).lead(render_lead(request, &app)).actions(actions);
+    let page = begin_page(request, &name).lead(render_lead(request, &app, reply.is_protected)).actions(actions);
     if shows_history(request) {
-        let changes = history::render_card(request, may_write).await?;
+        let changes = history::render_card(request, editing).await?;
         return page.command(request.command(format!("app history {name}"))).show(html! { (environments) (changes) });
     }
 
-    let variables = values::render_card(request, &app, &reply.variables, may_write);
+    let variables = values::render_card(request, &app, &reply.variables, editing);
     let (variables, readers) = futures::try_join!(variables, render_readers(request, &app))?;
     page.command(request.command(format!("app show {name}"))).show(html! {
         (environments)
@@ -54,13 +55,17 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     })
 }
 
-async fn may_write(request: &PageRequest, app: &v1::App) -> Result<bool, Problem> {
+async fn choose_editing(request: &PageRequest, app: &v1::App, is_protected: bool) -> Result<Editing, Problem> {
     if app.store_name.is_empty() {
-        return Ok(false);
+        return Ok(Editing::Nothing);
     }
 
+    let (needed, editing) = match is_protected {
+        true => (v1::DecideProposalRequest::OPERATION, Editing::Propose),
+        false => (v1::WriteSecretsRequest::OPERATION, Editing::Write),
+    };
     let allowed = request.call(v1::ListAllowedRequest { account: request.account_id(), store: app.store_id.clone() });
-    Ok(allowed.await?.operations.iter().any(|operation| operation == v1::WriteSecretsRequest::OPERATION))
+    Ok(if allowed.await?.operations.iter().any(|operation| operation == needed) { editing } else { Editing::Nothing })
 }
 
 /// Renders a tab for each app of the project. Switching keeps the view.
@@ -86,10 +91,11 @@ fn render_note(text: &str) -> Html {
     ui::callout(Tone::Warn, html! { p { (ui::with_code(text)) "." } })
 }
 
-fn render_lead(request: &PageRequest, app: &v1::App) -> Html {
+fn render_lead(request: &PageRequest, app: &v1::App, is_protected: bool) -> Html {
     html! {
         @if !app.project.is_empty() { span { "Project " strong { (app.project) } } }
         @if !app.environment.is_empty() { span { "Environment " strong { (app.environment) } } }
+        @if is_protected { (ui::badge(Tone::Warn, "Changes need approval")) }
         @if app.store_name.is_empty() {
             (ui::badge(Tone::Bad, "Store deleted"))
         } @else {

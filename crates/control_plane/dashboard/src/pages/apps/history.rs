@@ -8,32 +8,35 @@ use maud::{Html, html};
 use types::Position;
 use wire::v1;
 
-use super::{make_url, render_views, review};
+use super::{
+    make_url, render_views,
+    review::{self, Editing},
+};
 use crate::{
     pages::consumers,
     problem::Problem,
     request::{PageRequest, PageResult, finish},
-    ui::{self, form::Form},
+    ui,
 };
 
 /// A larger change, such as an import, is folded.
 const ROWS_UNFOLDED: usize = 10;
 
-pub(super) async fn render_card(request: &PageRequest, may_write: bool) -> Result<Html, Problem> {
+pub(super) async fn render_card(request: &PageRequest, editing: Editing) -> Result<Html, Problem> {
     let before = request.query.text("after").parse::<Position>().ok().map(Into::into);
     let message = v1::ListAppHistoryRequest { consumer: consumers::consumer_ref(request)?, before };
-    let body = render_list(request, &request.call(message).await?, may_write);
+    let body = render_list(request, &request.call(message).await?, editing);
     Ok(html! { section.card { div.toolbar { (render_views(request)) } (body) } })
 }
 
-fn render_list(request: &PageRequest, reply: &v1::ListAppHistoryReply, may_write: bool) -> Html {
+fn render_list(request: &PageRequest, reply: &v1::ListAppHistoryReply, editing: Editing) -> Html {
     let next = match reply.changes.last() {
         Some(last) if reply.more => format_position(last.id),
         _ => String::new(),
     };
     html! {
         @if reply.changes.is_empty() { (ui::empty("No history yet", "The next change will be listed here.", html! {})) }
-        @for change in &reply.changes { (render_change(request, change, may_write)) }
+        @for change in &reply.changes { (render_change(request, change, editing)) }
         (ui::pager::by_token(request, &next))
         @if reply.incomplete && !reply.more {
             div.pager { "Older changes were dropped. The audit log may still have them." }
@@ -41,18 +44,18 @@ fn render_list(request: &PageRequest, reply: &v1::ListAppHistoryReply, may_write
     }
 }
 
-fn render_change(request: &PageRequest, change: &v1::AppChange, may_write: bool) -> Html {
+fn render_change(request: &PageRequest, change: &v1::AppChange, editing: Editing) -> Html {
     let id = format_position(change.id);
     let rows = review::render_rows(&change.variables);
     html! {
         article.change {
             header {
                 p {
-                    strong { (ui::user_text(describe_author(change))) } " "
+                    strong { (ui::user_text(&describe_author(change))) } " "
                     span.faint { (describe_cause(change)) " " (ui::when(change.time_ms)) " · " (id) }
                 }
-                @if may_write && change.shared_store.is_empty() {
-                    (Form::new(make_url(request, "/rollback"), "").with("change", &id).wrap(&html! {
+                @if editing != Editing::Nothing && change.shared_store.is_empty() {
+                    (editing.make_form(make_url(request, "/rollback")).with("change", &id).wrap(&html! {
                         button.small aria-label={ "Roll back " (id) } { "Roll back" }
                         (review::render_dialog(&format!("Roll back the change {id}"), html! {}))
                     }))

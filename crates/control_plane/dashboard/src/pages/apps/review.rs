@@ -8,12 +8,32 @@ use wire::{
 };
 
 use crate::{
+    pages::proposals,
     problem::{Problem, keep_leave_outdated},
-    request::{PageRequest, PageResult},
-    ui::{self, Tone, form::make_id, frame::show_outcome},
+    request::{PageRequest, PageResult, finish},
+    ui::{
+        self, Tone,
+        form::{Form, input, make_id},
+        frame::show_outcome,
+    },
 };
 
 const CHARACTERS_SHOWN: usize = 200;
+
+/// What the user may do with an app's variables.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Editing {
+    Nothing,
+    Write,
+    Propose,
+}
+
+impl Editing {
+    pub(super) fn make_form(self, action: String) -> Form {
+        let form = Form::new(action, "");
+        if self == Self::Propose { form.with(proposals::PROPOSE, "yes") } else { form }
+    }
+}
 
 /// Renders the dialog in which a form's outcome appears.
 pub(super) fn render_dialog(title: &str, fields: Html) -> Html {
@@ -46,6 +66,9 @@ pub(super) fn render(request: &PageRequest, plan: &v1::ChangePlan, conflicts: &[
             @if is_rewriting { p.hint { (ui::capitalise(REWRITE_NOTE)) "." } }
             @if count == 0 {
                 p { "Nothing would change." }
+            } @else if request.api.is_proposing() {
+                (input("Note for the approvers", "note").value(request.form.text("note")).hint("Optional. Never put a secret here."))
+                (render_confirm(&plan.base, "primary", &format!("Propose {}", ui::count(count as u64, "change"))))
             } @else if conflicts.is_empty() {
                 (render_confirm(&plan.base, "primary", &format!("{verb} {}", ui::count(count as u64, "change"))))
             } @else {
@@ -59,7 +82,7 @@ fn render_confirm(base: &str, class: &str, label: &str) -> Html {
     html! { div.confirm { button class=(class) type="button" data-confirm name="base" value=(base) { (label) } } }
 }
 
-pub(super) fn render_rows(rows: &[v1::SecretChange]) -> Html {
+pub(crate) fn render_rows(rows: &[v1::SecretChange]) -> Html {
     let rows = html! {
         @for row in rows {
             tr {
@@ -115,6 +138,9 @@ pub(super) async fn conclude<R>(
 
     match result {
         Ok(reply) => on_success(reply),
+        Err(error) if error.reason == wire::reason::PROPOSED => {
+            finish(&proposals::make_url(request, error.argument("proposal").unwrap_or_default()), "proposed", None)
+        }
         Err(error) if error.reason == "plan_outdated" => {
             let message = "Nothing was saved, because a variable has changed during your review. Review it again.";
             show(request, html! { (Problem::new(error.kind, message).render()) (review_again.await?) })
@@ -122,7 +148,12 @@ pub(super) async fn conclude<R>(
         Err(error) => {
             let problem = Problem::from(error);
             let retry = html! {
-                @if problem.is_undecided() { (render_confirm(&request.form.text("base"), "primary", "Try again")) }
+                @if request.api.is_proposing() {
+                    (input("Note for the approvers", "note").value(request.form.text("note")))
+                }
+                @if problem.is_undecided() || request.api.is_proposing() {
+                    (render_confirm(&request.form.text("base"), "primary", "Try again"))
+                }
             };
             Err(problem.with_offer(retry))
         }

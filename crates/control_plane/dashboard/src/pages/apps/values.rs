@@ -7,7 +7,11 @@ use display::apps::{can_be_allowed, explain_status};
 use maud::{Html, html};
 use wire::v1::{self, VariableOrigin, VariableStatus};
 
-use super::{draft::shorten_etag, make_url, name_of, render_status, render_views, review};
+use super::{
+    draft::shorten_etag,
+    make_url, name_of, render_status, render_views,
+    review::{self, Editing},
+};
 use crate::{
     pages::variables,
     problem::Problem,
@@ -26,6 +30,7 @@ struct Table<'a> {
     request: &'a PageRequest,
     plain: PlainValues,
     may_write: bool,
+    editing: Editing,
     is_paged: bool,
 }
 
@@ -33,7 +38,7 @@ pub(super) async fn render_card(
     request: &PageRequest,
     app: &v1::App,
     all: &[v1::AppVariable],
-    may_write: bool,
+    editing: Editing,
 ) -> Result<Html, Problem> {
     let is_cut = all.len() > ROWS as usize;
     let search = request.query.text("search").to_ascii_uppercase().replace('-', "_");
@@ -41,7 +46,8 @@ pub(super) async fn render_card(
         all.iter().filter(|variable| !is_cut || variable.name.to_ascii_uppercase().contains(&search)).collect();
     let shown: Vec<_> = found.iter().copied().skip(request.row_offset() as usize).take(ROWS as usize).collect();
 
-    let table = Table { request, plain: fetch_plain(request, &shown).await?, may_write, is_paged: is_cut };
+    let may_write = editing != Editing::Nothing;
+    let table = Table { request, plain: fetch_plain(request, &shown).await?, may_write, editing, is_paged: is_cut };
     let store_url = |rest| request.account_url(&format!("/stores/{}{rest}", encode(&app.store_name)));
 
     Ok(html! {
@@ -56,7 +62,7 @@ pub(super) async fn render_card(
                         input type="search" name="search" value=(request.query.text("search"))
                             placeholder="Filter" aria-label="Filter by name";
                     }
-                    @if may_write { a.button href=(store_url("/import")) { "Import" } }
+                    @if editing == Editing::Write { a.button href=(store_url("/import")) { "Import" } }
                     @if table.may_write { button type="button" data-add { "Add variable" } }
                 }
             }
@@ -126,7 +132,7 @@ impl Table<'_> {
             return table;
         }
 
-        let form = Form::new(make_url(self.request, "/values"), "").with("store", &app.store_id);
+        let form = self.editing.make_form(make_url(self.request, "/values")).with("store", &app.store_id);
         form.wrap(&html! {
             (table)
             template { (render_new_row()) }

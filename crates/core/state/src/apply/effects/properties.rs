@@ -19,7 +19,8 @@ use crate::{
     state::own_account,
 };
 
-pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 36] = [
+pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 37] = [
+    Keyspace::Protection,
     Keyspace::FormerName,
     Keyspace::Store,
     Keyspace::Secret,
@@ -178,6 +179,19 @@ pub(super) fn describe_record(view: &View<'_>, key: &TypedKey) -> Properties {
             let object =
                 Object { scope: GrantScope::Account(account), name: ObjectKind::Environment.name_object(name) };
             Ok(Vec::from_iter(domain.map(|domain| object.text("key_domain", domain))))
+        }
+        TypedKey::Protection { account, name } => {
+            let protection = view.read(key::Protection { account, name: name.clone() })?.unwrap_or_default();
+            let object =
+                Object { scope: GrantScope::Account(account), name: ObjectKind::Environment.name_object(name) };
+            let parties = [
+                ("approver", protection.approvers),
+                ("rotator", protection.rotators),
+                ("pipeline", protection.pipelines),
+            ];
+            let names =
+                parties.into_iter().flat_map(|(field, named)| named.into_values().map(move |name| (field, name)));
+            Ok(names.map(|(field, name)| object.text(field, name)).collect())
         }
         TypedKey::NodeDomains { node } => {
             let Some(record) = view.read(key::Node { node })? else { return Ok(Vec::new()) };

@@ -10,7 +10,7 @@ use types::{AccountId, EnvironmentName, KekEpoch, KeyDomain, NodeId};
 use super::{deks, domain_commands, keks, reseal};
 use crate::{
     EnvelopeHolder, EnvironmentChange, Keyspace, Prefix, Reason, ReplyBody,
-    apply::{Verdict, View, backups, nodes::departures, places, reject, rollouts},
+    apply::{Verdict, View, approval::proposals, backups, nodes::departures, places, reject, rollouts},
     key,
     limits::{EDGES_CHANGED_MAX, ENVELOPES_MAX},
     record::{DomainSet, KekState, NodeRole, RolloutEnd, RuleResult},
@@ -136,7 +136,14 @@ pub(crate) fn delete(view: &mut View<'_>, account: AccountId, name: &Environment
         return reject(Reason::EnvironmentBusy);
     }
 
+    // Such a proposal would have created a store here.
+    for (id, proposal) in view.state.list_proposals()? {
+        if proposal.key.is_some_and(|key| key.wrap.domain == domain) {
+            proposals::expire(view, id)?;
+        }
+    }
     delete_keys(view, account, &domain)?;
+    view.delete(key::Protection { account, name: name.clone() });
     view.delete(key);
     Ok(ReplyBody::EnvironmentChanged)
 }

@@ -158,6 +158,16 @@ pub(super) fn index_keys(view: &mut View<'_>, before: &State) -> Verdict<Vec<Iss
             lost.push(issuer);
         }
     }
+    for (id, mut proposal) in state.list_proposals()? {
+        let Some(key) = proposal.key.take() else { continue };
+        if is_open(&key.wrap.domain, key.wrap.epoch)? {
+            wraps.push(key.wrap);
+        } else {
+            // Its values can no longer be decrypted.
+            view.put(key::Proposal { id }, &proposal);
+            crate::apply::approval::proposals::expire(view, id)?;
+        }
+    }
     for wrap in wraps {
         view.change_count(key::EpochUses { domain: wrap.domain, epoch: wrap.epoch }, |uses| uses.checked_add(1))?;
     }

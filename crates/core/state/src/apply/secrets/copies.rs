@@ -174,6 +174,8 @@ fn inherit_origin(
         return reject(Reason::CopiedVersionGone { version, secret: record.name.clone() });
     };
 
+    view.copied.push((record.store, source));
+
     // The source has two values, and the caller cannot have meant both.
     if view.has(key::Staged { secret: source }) && view.supports(Feature::WholeRollouts)? {
         return reject(Reason::SecretInRollout { secret: record.name.clone() });

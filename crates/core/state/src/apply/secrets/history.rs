@@ -18,7 +18,7 @@ use crate::{
     apply::{Halt, View, view::WrittenSecretRecord},
     key::{self, RecordKey},
     limits::{HISTORY_BYTES_MAX, HISTORY_CHANGES_DROPPED, HISTORY_CHANGES_KEPT, HISTORY_NAME_BYTES_MAX},
-    record::{ChangeCause, ChangeRecord, ChangedSecret, SecretRecord, SecretSummary, Served},
+    record::{ChangeCause, ChangeExtras, ChangeRecord, ChangedSecret, SecretRecord, SecretSummary, Served},
     target::{SecretEffect, Target},
 };
 
@@ -47,7 +47,8 @@ pub(crate) fn record(view: &mut View<'_>, body: &CommandBody, position: Position
         let is_live = !view.has_changed(key::Store { store }) && secrets.iter().any(|secret| secret.after.is_some());
         if is_live || view.read(key::Store { store })?.is_some_and(|record| !record.deleting) {
             drop_excess_names(&mut secrets);
-            let change = ChangeRecord { time: view.time, author: view.author.cloned(), cause, secrets };
+            let extras = ChangeExtras { approvers: Some(view.approvers.clone()).filter(|names| !names.is_empty()) };
+            let change = ChangeRecord { time: view.time, author: view.author.cloned(), cause, secrets, extras };
             append(view, key::History { store, position }, &change)?;
         }
     }
