@@ -22,7 +22,8 @@ where
 fn choose_hangup(command: &Command) -> Option<Hangup> {
     let is_service = match command {
         Command::Server(ServerCommand::Control(_) | ServerCommand::Edge(_) | ServerCommand::Gateway(_))
-        | Command::Worker(WorkerCommand::Run(_)) => true,
+        | Command::Worker(WorkerCommand::Run(_))
+        | Command::Notify(_) => true,
         Command::Render(arguments) => arguments.watch,
         Command::Rotator(RotatorCommand::Run(arguments)) => !arguments.once,
         Command::Audit(AuditCommand::Export(arguments)) if arguments.cursor_file.is_some() => true,

@@ -186,6 +186,9 @@ impl<'a> Viewer<'a> {
             ErrorKind::Reseal | ErrorKind::NotFound | ErrorKind::AlreadyExists => {
                 from_rejection(Reason::ProposalOutdated { proposal: id }.into())
             }
+            ErrorKind::Precondition if ["condition_failed", "plan_outdated"].contains(&error.reason.as_str()) => {
+                from_rejection(Reason::ProposalOutdated { proposal: id }.into())
+            }
             ErrorKind::Denied => {
                 let message = format!("the proposer may no longer make this change: {}", error.message);
                 ApiError::new(ErrorKind::Precondition, message)

@@ -140,7 +140,10 @@ fn abandon<'a>(core: &'a Core, call: &'a Call) -> BoxFuture<'a, Result<bool, Api
 
         let command = Command {
             level,
-            principal: caller.principal(),
+            principal: match caller.principal() {
+                Principal::Proposer { token } => Principal::Operator { token },
+                principal => principal,
+            },
             stamp: core.clock.wall(),
             request: Some(key),
             origin: call.origin.clone(),

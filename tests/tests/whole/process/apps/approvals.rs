@@ -86,6 +86,7 @@ async fn change_waits_for_a_second_person() {
     team.approve_twice(&propose(dev, "", "app rollback shop").await).await;
     assert_eq!(team.read("DB PORT").await, "db-second\n80\n");
 
+    dev.expect(5, "db-again", "secret create shop/DB --propose").await;
     dev.expect(3, "", "app promote stage shop FLAG --propose").await;
     let id = propose(ana, "", "app promote stage shop FLAG").await;
     ben.ok(&format!("proposal approve {id} --yes --wait")).await;
@@ -162,7 +163,7 @@ async fn one_of_two_approvals_applies() {
         assert_eq!(lost.unwrap_err().error.reason, "proposal_ended");
         let retried = clients[winner].decide_proposal(request(winner as u8 + 1)).await;
         assert_eq!(retried.unwrap().receipt, applied.unwrap().receipt);
-        assert_eq!(cluster.json("secret show shop/DB").await["current_version"], 2 + round);
+        assert_eq!(cluster.json("secret show shop/DB").await["version"], 2 + round);
     }
 
     let store = Some(v1::StoreRef { account: cluster.account.clone(), store: "shop".into() });
