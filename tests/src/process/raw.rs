@@ -82,8 +82,10 @@ pub async fn try_call(
     body: Vec<u8>,
 ) -> Result<RawResponse, String> {
     let (head, body) = send(channel, path, token, body).await?.into_parts();
-    // This stream never ends by itself, and a rejection is in its headers.
-    if path == "/cinnabar.v1.Secrets/Watch" && !head.headers.contains_key("grpc-status") {
+    // These streams never end by themselves, and a rejection is in their headers.
+    if ["/cinnabar.v1.Secrets/Watch", "/cinnabar.v1.Events/Watch"].contains(&path)
+        && !head.headers.contains_key("grpc-status")
+    {
         return Ok(RawResponse { code: 0, error: wire::PublicError::from_status(&tonic::Status::ok("")) });
     }
 
