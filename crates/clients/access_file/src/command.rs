@@ -132,6 +132,11 @@ fn list_denials(plan: &Plan) -> Vec<Problem> {
         let Some(denial) = step.preview.denial.clone().map(PublicError::from_detail) else { continue };
         let fix = if denial.reason == reason::OWN_ACCESS {
             format!("{}. Another administrator must apply it", denial.message)
+        } else if denial.reason == "approval_needed" {
+            format!(
+                "{}. Run `apply` in a pipeline that the protection lists, or propose this change by hand",
+                denial.message
+            )
         } else {
             format!("this needs {}", step.name_needed_credential())
         };

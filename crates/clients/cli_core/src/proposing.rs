@@ -5,7 +5,8 @@
 
 use clap::{ArgMatches, Error, error::ErrorKind};
 
-const SINGLE_CHANGES: [(&str, &[&str]); 16] = [
+const SINGLE_CHANGES: [(&str, &[&str]); 17] = [
+    ("account quota", &["set"]),
     ("app", &["create", "rename", "rollback", "promote", "allow", "deny", "delete"]),
     ("backup", &["recover"]),
     ("consumer", &["delete", "bind", "unbind"]),

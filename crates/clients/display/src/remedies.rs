@@ -174,6 +174,9 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
             "Allow traffic between these nodes in both directions. `cinnabar cluster status` shows their addresses.",
         FindingKind::EnvironmentIsLabel =>
             "Name the edges that serve it: `cinnabar environment set NAME --add-edge EDGE`. It first lists who is cut off.",
+        FindingKind::ApproversMissing =>
+            "List others with `cinnabar environment protect NAME --approver PERSON`. If too few are left to approve that, \
+             sign in with a token from `cinnabar token recover` first.",
         FindingKind::WorkerSecretMisplaced => "Deploy the Worker again with `wrangler deploy`.",
         FindingKind::SingleVoter => "Add two control nodes: `cinnabar node token create control`",
         FindingKind::NotVoting =>

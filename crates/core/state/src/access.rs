@@ -507,6 +507,7 @@ impl Right {
                 | Self::ManageJoinTokens
                 | Self::DeployWorkers
                 | Self::ManageDomains
+                | Self::SetQuota
         )
     }
 

@@ -572,6 +572,11 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
             let edits = [SecretEdit::from_fields(*scopes, comment.as_ref()), reminder.to_edits()].concat();
             secrets::edits::edit(view, at, &edits)
         }
+        CommandBody::UndeleteStore { account, store, name } if view.modifiers.contains(&Modifier::UndeleteAll) => {
+            let deletion = view.state.store_deletion(*store)?;
+            let is_included = |kept: &_| deletion.is_some_and(|deletion| deletion.includes(kept));
+            apps::deletion::undelete_all(view, &steps, (*account, *store), name.as_ref(), is_included)
+        }
         CommandBody::UndeleteStore { account, store, name } => {
             deleted::undelete_store(view, *account, *store, name.as_ref())
         }

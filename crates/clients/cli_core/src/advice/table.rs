@@ -50,6 +50,7 @@ const ADVICE: &[(&[&str], &str)] = &[
     // Protected environments.
     (&["approval_needed"], "Repeat the command with --propose. `cinnabar environment list` shows the approvers."),
     (&["nothing_to_approve"], "Repeat the command without --propose."),
+    (&["own_proposal", "not_an_approver"], "`cinnabar proposal show {proposal}` says who can approve it."),
     (&["no_proposal"], "`cinnabar proposal show` lists the proposals."),
     (&["proposal_outdated", "proposer_gone"], "Close it with `cinnabar proposal reject {proposal}`."),
 

@@ -273,7 +273,8 @@ async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteAppRequest) -> R
 }
 
 pub(crate) static UNDELETE: Operation<v1::UndeleteAppRequest, v1::UndeleteAppReply> =
-    Operation::repeatable_change("apps.undelete", Need::Of(CommandKind::UndeleteApp.right()), &undelete);
+    Operation::repeatable_change("apps.undelete", Need::Of(CommandKind::UndeleteApp.right()), &undelete)
+        .open_to_proposals();
 
 /// Undeletes the store and its secrets first and the app last, so that no reader sees the app without its values.
 async fn undelete(
@@ -296,6 +297,8 @@ async fn undelete(
     }
 
     let principal = caller.principal();
+    super::proposals::undelete_in_one_change(&core, &call, CommandBody::UndeleteApp { consumer: consumer.clone() })
+        .await?;
     if deleted.store.is_some() {
         undelete_store(&core, &call, principal, state, &consumer, &deleted).await?;
     }
@@ -335,8 +338,5 @@ async fn undelete_store(
     }
     drop(state);
 
-    // The deletion has stopped the rollout of any provisional secret.
-    let is_included =
-        |kept: &state::record::DeletedRecord| kept.index >= deleted.index && !kept.secret.is_provisional();
-    super::secrets::deleted::undelete_all(core, call, store, is_included).await.map(drop)
+    super::secrets::deleted::undelete_all(core, call, store, |kept| deleted.includes(kept)).await.map(drop)
 }

@@ -86,6 +86,8 @@ pub(crate) struct Operation<M: 'static, R: 'static> {
     prepare_change: Option<PrepareChange<M, R>>,
     /// Whether another control node may forward the operation.
     accepts_hand_over: bool,
+    /// It makes no change before its command, so a proposal can take that command's place.
+    accepts_proposals: bool,
     key_use: fn(&M) -> KeyUse,
     map_field: MapField<M>,
     notes_success: bool,
@@ -103,6 +105,7 @@ impl<M: Send, R: Send> Operation<M, R> {
             function,
             prepare_change: None,
             accepts_hand_over: false,
+            accepts_proposals: false,
             key_use: |_| KeyUse::default(),
             map_field: |_| None,
             notes_success: true,
@@ -127,6 +130,10 @@ impl<M: Send, R: Send> Operation<M, R> {
             notes_success: self.notes_success,
             ..Operation::read(self.declaration.name, self.declaration.need, function)
         }
+    }
+
+    pub(crate) const fn open_to_proposals(self) -> Self {
+        Self { accepts_proposals: true, ..self }
     }
 
     /// Keeps successful reads out of the audit log. Use it for calls that programs poll, and that reveal nothing about
@@ -155,7 +162,7 @@ impl<M: Send, R: Send> Operation<M, R> {
     ) -> Pending<T> {
         call.need = Some(self.declaration.need);
         let can_be_proposed =
-            self.prepare_change.is_some() && call.need.and_then(Need::right).is_some_and(Right::can_be_proposed);
+            self.accepts_proposals && call.need.and_then(Need::right).is_some_and(Right::can_be_proposed);
         let work = match self.prepare_change {
             _ if call.proposal_note.is_some() && self.declaration.changes && !can_be_proposed => {
                 Work::Detached(Err(from_rejection(Reason::NothingToApprove.into())))
@@ -177,7 +184,11 @@ impl<M: Payload, R: Payload> Operation<M, R> {
     where
         M: Change,
     {
-        Self { prepare_change: Some(prepare_change), ..Self::repeatable_change(name, need, function) }
+        Self {
+            prepare_change: Some(prepare_change),
+            accepts_proposals: true,
+            ..Self::repeatable_change(name, need, function)
+        }
     }
 
     /// Declares which requests to this write operation need the cluster's keys.

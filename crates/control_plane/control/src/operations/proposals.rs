@@ -66,6 +66,24 @@ pub(super) async fn save(
     core.propose(call, operator, CommandBody::Propose(Box::new(NewProposal { id, plan, note, content }))).await
 }
 
+/// Comes before an undelete that takes several commands. Fails if that needs approval, or was saved as a proposal.
+pub(super) async fn undelete_in_one_change(core: &Core, call: &Call, body: CommandBody) -> Result<(), ApiError> {
+    let (caller, state) = core.identify_on_newest(call).await?;
+    let modifiers = vec![Modifier::UndeleteAll];
+    if call.proposal_note.is_some() {
+        drop(state);
+        return core.propose(call, caller.principal(), PlannedCommand { body, modifiers }).await.map(drop);
+    }
+    if state.list_protections()?.is_empty() {
+        return Ok(());
+    }
+
+    match convert_check_result(state.dry_run_with_modifiers(caller.principal(), &body, &modifiers, core.now())) {
+        Err(error) if error.reason == "approval_needed" => Err(error),
+        _ => Ok(()),
+    }
+}
+
 /// An older node would ignore the request for a proposal, and make the change.
 fn check_level(core: &Core, state: &State, caller: Principal) -> Result<(), ApiError> {
     let id = ProposalId::from_random([0; 16]);

@@ -381,6 +381,21 @@ async fn undelete(
         wait_until_cleared(&core, store).await?;
     }
 
+    if message.secrets {
+        let find = |state: &State, caller: &Caller| match resolve::deleted_store(state, caller, &target) {
+            Ok(found) => Ok(found),
+            Err(_) => resolve::store(state, caller, &target).map(|store| (store.account, store.id)),
+        };
+        match core.find(&call, find).await {
+            Ok((account, store)) => {
+                let body = CommandBody::UndeleteStore { account, store, name: name.clone() };
+                super::proposals::undelete_in_one_change(&core, &call, body).await?;
+            }
+            Err(error) if call.proposal_note.is_some() => return Err(error),
+            Err(_) => {}
+        }
+    }
+
     let (store, mut position) = match write::commit_command(&core, &call, plan).await {
         Ok((_, Reply { body: ReplyBody::StoreUndeleted { store }, position, .. })) => (store, position),
         Ok(_) => return Err(wrong_reply()),

@@ -81,6 +81,7 @@ impl AuditField {
     pub const EXPIRING: Self = Self { object: ObjectKind::Secret, name: "expiring" };
     pub const ROTATION_DUE: Self = Self { object: ObjectKind::Secret, name: "rotation_due" };
     pub const PROPOSAL_STATE: Self = Self { object: ObjectKind::Proposal, name: "state" };
+    pub const PROPOSAL_ENVIRONMENT: Self = Self { object: ObjectKind::Proposal, name: "environment" };
     pub const PROPOSED_BY: Self = Self { object: ObjectKind::Proposal, name: "proposed_by" };
     pub const APPROVED_BY: Self = Self { object: ObjectKind::Proposal, name: "approved_by" };
 

@@ -71,6 +71,8 @@ pub enum Modifier {
     ExpectRecoveryKey([u8; 32]),
     /// The command is that of this proposal, and the caller gives the last approval that it needs.
     Approve(ProposalId),
+    /// Undeleting a store or an app also undeletes all that was deleted with it, so that one approval covers it.
+    UndeleteAll,
 }
 
 impl Modifier {
@@ -99,7 +101,7 @@ impl Modifier {
             Self::LeaveOutdated => Feature::BuiltValueGuard.level(),
             Self::KeepWarnings(_) => Feature::KeptWarnings.level(),
             Self::ExpectRecoveryKey(_) => Feature::ReplaceableRecoveryKey.level(),
-            Self::Approve(_) => Feature::Approval.level(),
+            Self::Approve(_) | Self::UndeleteAll => Feature::Approval.level(),
             Self::EditStorage(_) => Feature::ByteLimits.level(),
             Self::ExpectLostAccess(_) | Self::OnlyNewBindings | Self::Plain(_) | Self::JoinRules(_) => {
                 Feature::Modifiers.level()

@@ -72,6 +72,13 @@ pub struct DeletedAppRecord {
 }
 stored!(DeletedAppRecord, "a deleted app record", optional app.extras);
 
+impl DeletedAppRecord {
+    /// Whether a secret of its store was deleted with it. The deletion has stopped the rollout of any provisional secret.
+    pub fn includes(&self, kept: &super::DeletedRecord) -> bool {
+        kept.index >= self.index && !kept.secret.is_provisional()
+    }
+}
+
 /// The store that was deleted with an app. An empty store cannot be undeleted, so it is created again from this.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletedAppStore {

@@ -236,8 +236,10 @@ impl State {
 
     /// An account's limits other than its quota. Each falls back to the cluster's default, then to the built-in one.
     pub fn limits(&self, account: AccountId) -> Result<Limits, RecordError> {
-        let own: LimitsRecord = self.limits_set(Some(account))?;
-        let cluster = self.limits_set(None)?;
+        self.combine_limits(&self.limits_set(Some(account))?, &self.limits_set(None)?)
+    }
+
+    pub(crate) fn combine_limits(&self, own: &LimitsRecord, cluster: &LimitsRecord) -> Result<Limits, RecordError> {
         let mut built_in = Limits::default();
         if self.supports(crate::Feature::FairUndelete)? {
             built_in.undelete_secrets = crate::limits::UNDELETE_SECRETS_UNLIMITED;

@@ -89,6 +89,7 @@ async fn change_waits_for_a_second_person() {
     dev.expect(5, "db-again", "secret create shop/DB --propose").await;
     dev.expect(3, "", "app promote stage shop FLAG --propose").await;
     let id = propose(ana, "", "app promote stage shop FLAG").await;
+    assert_contains(&ben.ok(&format!("proposal show {id}")).await, &["secret stage/FLAG: copy"]);
     ben.ok(&format!("proposal approve {id} --yes --wait")).await;
     assert_eq!(team.read("FLAG").await, "flag-staged\n");
 }
@@ -108,6 +109,7 @@ async fn new_ways_to_read_wait_and_withdrawals_do_not() {
         "node token create edge --environment prod",
         "environment protect prod --off",
         "app delete shop --yes",
+        "account quota set --undelete-window 0s",
     ] {
         assert_contains(&cluster.expect(4, "", line).await, &["second person"]);
     }
@@ -119,6 +121,8 @@ async fn new_ways_to_read_wait_and_withdrawals_do_not() {
     let token = ana.run("--format json consumer token create shop --expires-in 1h").await.json();
     ana.expect(4, "", "consumer token create shop --expires-in 1h").await;
 
+    ana.expect(4, "", &format!("consumer token roll shop {} --expires-in 9d", token["token_id"].as_str().unwrap()))
+        .await;
     let rolled = cluster.json(&format!("consumer token roll shop {}", token["token_id"].as_str().unwrap())).await;
     cluster.ok(&format!("consumer token revoke shop {}", rolled["token_id"].as_str().unwrap())).await;
     cluster.ok(&format!("role revoke dev reporter@{}/shop", cluster.account)).await;
@@ -138,6 +142,40 @@ async fn new_ways_to_read_wait_and_withdrawals_do_not() {
         .await
         .unwrap();
     ana.expect(0, "db-alone", "secret set shop/DB").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_proposal_brings_back_all_that_was_lost() {
+    let team = Team::start(1).await;
+    let Team { cluster, ana, ben, .. } = &team;
+    let make = async |stdin: &str, line: &str| {
+        cluster.expect(4, stdin, line).await;
+        let id = find_id(&cluster.expect(0, stdin, &format!("{line} --propose")).await);
+        team.approve_twice(&id).await;
+    };
+
+    let backup = cluster.dir.join("control-1.cbsnap").display().to_string();
+    cluster.ok(&format!("backup save {backup}")).await;
+    let name = "cinnabar-20200101T000000Z-1.1.cbsnap";
+    std::fs::copy(&backup, cluster.fleet.data("control-1").join("backups").join(name)).unwrap();
+    make("db-bad", "secret set shop/DB").await;
+    make("", &format!("backup recover shop {name} --yes")).await;
+    assert_eq!(team.read("DB").await, "db-first\n");
+
+    make("", "store delete shop --force --yes").await;
+    make("", "store undelete shop --secrets").await;
+    assert_eq!(team.read("DB PORT").await, "db-first\n80\n");
+
+    make("", "app delete shop --yes").await;
+    make("", "app delete shop --undo").await;
+    assert_eq!(cluster.json("app show shop").await["passed"], 2);
+
+    ben.ok(&format!("proposal approve {} --yes", propose(ana, "", "secret delete shop/PORT --force --yes").await))
+        .await;
+    assert_contains(&ana.expect(4, "", "secret destroy shop/PORT --yes").await, &["second person"]);
+
+    cluster.ok("role revoke ben --all --yes").await;
+    assert_contains(&cluster.pipe("", "doctor").await.stdout, &["ben can no longer approve for prod"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

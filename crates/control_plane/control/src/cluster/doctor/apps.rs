@@ -44,6 +44,7 @@ pub(super) fn list_findings(core: &Core, state: &State) -> Result<Vec<(FindingKi
         }
     }
 
+    cases.extend(list_missing_approvers(state, core.now())?);
     cases.extend(list_failing_readers(core, state)?);
     Ok(cases)
 }
@@ -60,6 +61,27 @@ fn list_open_labels(
     }
     let describe = |label| (FindingKind::EnvironmentIsLabel, format!("{label} in account {owner} is only a label"));
     Ok(labels.iter().map(describe).collect())
+}
+
+/// A person's roles are known only while they are signed in, so this finds only members.
+fn list_missing_approvers(state: &State, now: types::UnixMillis) -> Result<Vec<(FindingKind, String)>, RecordError> {
+    let mut cases = Vec::new();
+    for (environment, protection) in state.list_protections()? {
+        for (party, name) in protection.approvers {
+            let state::record::Party::Member(member) = party else { continue };
+            let mut has_token = false;
+            for token in state.member_tokens(&member) {
+                has_token |= state.operator_by_id(token)?.is_some_and(|token| token.expires.is_none_or(|at| now < at));
+            }
+            if !has_token || state.member_at(&member, now)?.is_none_or(|record| record.grants.is_empty()) {
+                cases.push((
+                    FindingKind::ApproversMissing,
+                    format!("{name} can no longer approve for {}", environment.name),
+                ));
+            }
+        }
+    }
+    Ok(cases)
 }
 
 fn list_failing_readers(core: &Core, state: &State) -> Result<BTreeSet<(FindingKind, String)>, RecordError> {

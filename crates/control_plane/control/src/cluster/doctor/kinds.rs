@@ -170,6 +170,8 @@ pub(super) const KINDS: &[Kind] = &[
         "A firewall or routing problem separates two running nodes, or one of them has only just started."),
     warning(FindingKind::EnvironmentIsLabel,
         "The apps got their environment before environments had keys, so the edges of all others can decrypt them."),
+    warning(FindingKind::ApproversMissing,
+        "Their roles or tokens were revoked, or have expired. Without two approvers, the environment may not be changeable."),
     warning(FindingKind::WorkerSecretMisplaced,
         "The Worker got its environment after its last upload. Until the next one, other edges can decrypt its secrets."),
     warning(FindingKind::SingleVoter,

@@ -111,6 +111,14 @@ fn list_all(entry: &AuditEntry) -> Vec<(GrantScope, v1::Event)> {
         }
     }
 
+    if entry.action == CommandKind::Protect
+        && let Some(change) = context.changes.iter().find(|change| change.read_environment().is_some())
+        && let Some((account, name)) = change.scope.account().zip(change.read_environment())
+    {
+        let scope = GrantScope::Place(account, Place { project: None, environment: name.parse().ok() });
+        events.push((scope, make_event(EventType::Changed, "the protection has changed")));
+    }
+
     let step = entry.detail.as_ref().and_then(|detail| detail.rotation.as_deref());
     if step.is_some_and(|step| step.starts_with("abandon "))
         && let Some((account, store)) = entry.target.account.zip(entry.target.store)
@@ -168,7 +176,10 @@ fn list_of_secrets(entry: &AuditEntry, changes: &[AuditChange]) -> Vec<(GrantSco
                 .entry(&change.scope)
                 .or_default()
                 .insert(read_text(change.after.as_ref().or(change.before.as_ref())));
-        } else if change.is_of(AuditField::STORE_SCOPES) && change.before.is_some() && change.after.is_some() {
+        } else if [AuditField::STORE_SCOPES, AuditField::STORE_ENVIRONMENT].iter().any(|field| change.is_of(*field))
+            && change.before.is_some()
+            && change.after.is_some()
+        {
             by_store.entry(&change.scope).or_default();
         }
     }
@@ -257,12 +268,29 @@ impl Describer<'_> {
                 let is_wanted = has_wanted_app || self.filter.place.includes(&place);
                 (place, is_wanted)
             }
-            GrantScope::Place(_, place) => (place.clone(), self.filter.place.includes(place)),
+            GrantScope::Place(_, place) => {
+                (place.clone(), Place { project: None, ..self.filter.place.clone() }.includes(place))
+            }
             GrantScope::Cluster | GrantScope::Account(_) => (Place::default(), self.filter.place.is_empty()),
         };
         event.project = place.project.map(String::from).unwrap_or_default();
         event.environment = place.environment.map(String::from).unwrap_or_default();
-        Ok(is_wanted)
+        if ![EventType::Proposed, EventType::Approved, EventType::Rejected].contains(&event.r#type()) {
+            return Ok(is_wanted);
+        }
+
+        // A proposal concerns the environments that must approve it, wherever its store is. Without a project, it may
+        // concern each of them.
+        let changes = entry.context.iter().flat_map(|context| &context.changes);
+        let needing = changes.filter(|change| change.is_of(AuditField::PROPOSAL_ENVIRONMENT) && change.scope == *scope);
+        let needing = Vec::from_iter(needing.map(|change| read_text(change.after.as_ref())));
+        if let [only] = needing[..] {
+            only.clone_into(&mut event.environment);
+        }
+        let Place { project, environment } = &self.filter.place;
+        Ok(is_wanted
+            || environment.as_ref().is_none_or(|name| needing.contains(&name.as_str()))
+                && project.as_ref().is_none_or(|name| event.project.is_empty() || name.as_str() == event.project))
     }
 
     fn name_store(&self, entry: &AuditEntry, store: StoreId) -> Result<String, ApiError> {

@@ -33,7 +33,8 @@ use crate::{
 
 /// Only a Super Administrator has this right. A recovery can move values between key domains.
 pub(crate) static RECOVER: Operation<v1::RecoverSecretsRequest, v1::RecoverSecretsReply> =
-    Operation::repeatable_change("backups.recover", Need::Everywhere(Right::ManageDomains), &recover);
+    Operation::repeatable_change("backups.recover", Need::Everywhere(Right::ManageDomains), &recover)
+        .open_to_proposals();
 
 async fn recover(
     core: Arc<Core>,

@@ -7,6 +7,8 @@
 mod credentials;
 mod values;
 
+use std::time::Duration;
+
 use super::reach::{self, Environments};
 use crate::{
     CommandBody, Keyspace, Operator, TypedKey,
@@ -15,8 +17,13 @@ use crate::{
     record::{ChangeStamp, EnvironmentRef, Party, ProtectionRecord},
 };
 
+/// Has passed since an expiry was computed. Without it, four hours would be shown as three.
+const PLANNING_TIME: Duration = Duration::from_secs(10);
+
 /// [`values`] looks at written secrets and copies besides.
-const WATCHED: [Keyspace; 28] = [
+const WATCHED: [Keyspace; 30] = [
+    Keyspace::Limits,
+    Keyspace::Deleted,
     Keyspace::Store,
     Keyspace::StoreScopes,
     Keyspace::StorePlace,
@@ -72,7 +79,7 @@ impl Finding {
     pub(super) fn describe(&self) -> String {
         let lifetime = match self.lifetime_ms {
             Some(u64::MAX) => ", without an expiry".to_owned(),
-            Some(millis) => format!(", for {}", types::roughly(std::time::Duration::from_millis(millis))),
+            Some(millis) => format!(", for {}", types::roughly(Duration::from_millis(millis) + PLANNING_TIME)),
             None => String::new(),
         };
         format!("{}: {}{lifetime}", self.object, self.action)
@@ -134,6 +141,8 @@ impl Inspection<'_, '_> {
             | TypedKey::VersionLimit { store }
             | TypedKey::DefaultPlan { store } => self.check_store(store, key.keyspace()),
             TypedKey::Plain { secret } | TypedKey::PlanExempt { secret } => self.check_mark(secret, &key),
+            TypedKey::Limits { .. } => self.check_retention(),
+            TypedKey::Deleted { store, secret } => self.check_deleted(store, secret),
             TypedKey::Rotator { store, secret } => self.check_rotator(store, secret),
             TypedKey::Binding { consumer, name } => self.check_binding(consumer, name),
             TypedKey::App { consumer } => self.check_app(consumer),
@@ -207,7 +216,7 @@ mod tests {
         Selection Dropped Generation Trust LookupRule IssuersEdition RootRotation TimeReset KeysRequested ReadToken
         ClusterName RecoveryEnvelope StoreReach OperatorWithdrawal RecoveryLinks Head OperatorTokenId AuditHead Request
         RequestAge Envelope DekUses EpochUses Job Quota Usage Totals BoundBy ConsumerUsage ConsumerTokenId Authority
-        JoinTokenId Certified MemberToken TokenTerms Limits Holdings Deleted DeletedValue DeletedUntil DeletedOf Reminder
+        JoinTokenId Certified MemberToken TokenTerms Holdings DeletedValue DeletedUntil DeletedOf Reminder
         Due DeletedStore DeletedStoreScopes Readers ReadersSince WorkerLimits SecretOwner WorkerUsage ScriptQuota
         AccountDomain CurrentDeks JoinTokenDomains JoinTokenRemoval AutoRemoval JsonObject LostDomains KeySettings
         KekRotation Reseal Origin StorageLimits ClusterBytesMax AccountBytes Overdraft RootKeyRetired WorkerOverdraft

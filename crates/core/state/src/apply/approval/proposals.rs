@@ -246,6 +246,9 @@ fn move_to(view: &mut View<'_>, id: ProposalId, proposal: &mut ProposalRecord, s
 fn audit_state(view: &mut View<'_>, id: ProposalId, proposal: &ProposalRecord, before: Option<&ProposalState>) {
     audit(view, id, proposal, AuditField::PROPOSAL_STATE, before.map(ProposalState::name), proposal.state.name());
     audit(view, id, proposal, AuditField::PROPOSED_BY, None, proposal.token.name.as_str());
+    for environment in &proposal.plan.environments {
+        audit(view, id, proposal, AuditField::PROPOSAL_ENVIRONMENT, None, environment.name.as_str());
+    }
     for Signature { name, .. } in &proposal.approvals {
         audit(view, id, proposal, AuditField::APPROVED_BY, None, name.as_str());
     }

@@ -1,18 +1,25 @@
 //! Deletes an app with its store, and undeletes it. The store and its secrets are retained by the ordinary rules for
 //! deleted stores, and ordinary commands undelete them before the app returns.
 
-use types::{AccountId, ConsumerRef, SecretId, StoreId, Version};
+use types::{AccountId, ConsumerRef, SecretId, StoreId, StoreName, Version};
 
 use super::{Steps, find_app, renaming};
 use crate::{
-    CommandBody, Feature, Prefix, Reason, ReplyBody,
+    CommandBody, Feature, Modifier, Prefix, Reason, ReplyBody,
     apply::{
-        Halt, Verdict, View, access::consumers, gate, keys::domains, places, reject, secrets::stores,
+        Halt, Verdict, View,
+        access::consumers,
+        gate,
+        keys::domains,
+        places, reject,
+        secrets::{deleted::undelete_store, stores},
         verdict::split_rejection,
     },
     key,
     limits::DELETED_APPS_MAX,
-    record::{AppRecord, ConsumerRecord, DeletedAppRecord, DeletedAppStore, DeletedConsumer, StoreOptions},
+    record::{
+        AppRecord, ConsumerRecord, DeletedAppRecord, DeletedAppStore, DeletedConsumer, DeletedRecord, StoreOptions,
+    },
 };
 
 pub(crate) fn delete(view: &mut View<'_>, steps: &Steps<'_>, consumer: &ConsumerRef) -> Verdict<ReplyBody> {
@@ -106,6 +113,11 @@ pub(crate) fn undelete(view: &mut View<'_>, steps: &Steps<'_>, consumer: &Consum
     let Some(deleted) = view.state.deleted_app(consumer, view.time)? else {
         return reject(Reason::NoDeletedApp { consumer: consumer.clone() });
     };
+    let store = deleted.app.store;
+    let is_kept = view.state.store(store)?.is_some() || view.state.deleted_store(store)?.is_some();
+    if view.modifiers.contains(&Modifier::UndeleteAll) && deleted.store.is_some() && is_kept {
+        undelete_all(view, steps, (consumer.account, store), None, |kept| deleted.includes(kept))?;
+    }
     consumers::create(view, consumer)?;
     require_store(view, steps, consumer, &deleted)?;
 
@@ -133,6 +145,26 @@ pub(crate) fn undelete(view: &mut View<'_>, steps: &Steps<'_>, consumer: &Consum
     Ok(ReplyBody::AppChanged)
 }
 
+/// Undeletes a store unless it exists, and those of its secrets whose names are free.
+pub(crate) fn undelete_all(
+    view: &mut View<'_>,
+    steps: &Steps<'_>,
+    (account, store): (AccountId, StoreId),
+    name: Option<&StoreName>,
+    is_included: impl Fn(&DeletedRecord) -> bool,
+) -> Verdict<ReplyBody> {
+    if view.state.store(store)?.is_none() {
+        gate::permit_body(view, steps.identity, &CommandBody::UndeleteStore { account, store, name: None })?;
+        undelete_store(view, account, store, name)?;
+    }
+    for (secret, kept) in view.state.list_kept_secrets(store)? {
+        if is_included(&kept) && !view.has(key::SecretName { store, name: kept.secret.name }) {
+            steps.run(view, &CommandBody::Undelete { account, store, secret })?;
+        }
+    }
+    Ok(ReplyBody::StoreUndeleted { store })
+}
+
 /// Checks that the app's store exists. A store that was empty is created again, with its id.
 fn require_store(
     view: &mut View<'_>,
@@ -142,7 +174,7 @@ fn require_store(
 ) -> Verdict<()> {
     let account = consumer.account;
     let store = deleted.app.store;
-    if view.state.store(store)?.is_some() {
+    if view.read(key::Store { store })?.is_some_and(|record| !record.deleting) {
         return Ok(());
     }
     let Some(DeletedAppStore { name, scopes, domain, secrets: 0 }) = deleted.store.clone() else {

@@ -9,12 +9,22 @@ use crate::{
     apply::{
         Halt, View,
         access::lifetimes::outlives,
-        approval::reach::{self, Environments},
+        approval::{
+            LIFETIME_TOLERANCE,
+            reach::{self, Environments},
+        },
     },
     key::{self, RecordKey as _},
     limits::ROLL_GRACE_UNAPPROVED_MAX,
     record::{DomainSet, NodeRole, Party, RuleResult, claim_display_name},
 };
+
+#[derive(Clone, Copy)]
+struct OldToken {
+    token: types::TokenId,
+    created: UnixMillis,
+    expires: Option<UnixMillis>,
+}
 
 impl Inspection<'_, '_> {
     fn add_token(&mut self, environments: Environments, kind: Kind, object: &str, expires: Option<UnixMillis>) {
@@ -36,12 +46,17 @@ impl Inspection<'_, '_> {
         expires.map_or(u64::MAX, |expires| to_millis(expires.since(self.after.time)))
     }
 
-    /// Whether the command ends a valid token soon, so that a new one only takes its place. `before` and `after` are its
-    /// expiries. `after` is `None` if the token is gone.
-    fn is_retired(&self, token: types::TokenId, before: Option<UnixMillis>, after: Option<Option<UnixMillis>>) -> bool {
+    /// Whether the command ends a valid token soon, and the new one lasts no longer than that was made to. The new one then
+    /// only takes its place. `left` is the old token's expiry now, and `None` if the token is gone.
+    fn is_replaced(&self, old: OldToken, left: Option<Option<UnixMillis>>, new_expires: Option<UnixMillis>) -> bool {
         let now = self.after.time;
-        let was_in_use = before.is_none_or(|expires| now < expires) && !self.before.has(key::TokenRolled { token });
-        was_in_use && after.is_none_or(|expires| !outlives(expires, Some(now.plus(ROLL_GRACE_UNAPPROVED_MAX))))
+        let OldToken { token, created, expires } = old;
+        let was_in_use = expires.is_none_or(|expires| now < expires) && !self.before.has(key::TokenRolled { token });
+        let renewed = expires.map(|expires| now.plus(expires.since(created) + LIFETIME_TOLERANCE));
+
+        was_in_use
+            && !outlives(new_expires, renewed)
+            && left.is_none_or(|expires| !outlives(expires, Some(now.plus(ROLL_GRACE_UNAPPROVED_MAX))))
     }
 
     pub(super) fn check_consumer_token(&mut self, hash: [u8; 32]) -> Result<(), Halt> {
@@ -53,7 +68,11 @@ impl Inspection<'_, '_> {
         for (key, _) in self.after.list_writes(Keyspace::ConsumerToken) {
             if let Some(at) = key.decode().ok().and_then(key::ConsumerToken::from_typed)
                 && let Some(old) = self.before.read(at.clone())?.filter(|old| old.consumer == new.consumer)
-                && self.is_retired(old.token_id, old.expires, self.after.read(at)?.map(|token| token.expires))
+                && self.is_replaced(
+                    OldToken { token: old.token_id, created: old.created, expires: old.expires },
+                    self.after.read(at)?.map(|token| token.expires),
+                    new.expires,
+                )
             {
                 return Ok(());
             }
@@ -112,7 +131,7 @@ impl Inspection<'_, '_> {
 
         if let Some(member) = member
             && self.after.has(key::UsesReadGrants { token })
-            && !self.replaces_operator_token(line)?
+            && !self.replaces_operator_token(line, new.expires)?
         {
             let environments = reach::list_read_by_member(self.before, &member)?;
             self.add_token(environments, Kind::Ordinary, &format!("{object}, with its read grants"), new.expires);
@@ -120,14 +139,18 @@ impl Inspection<'_, '_> {
         Ok(())
     }
 
-    fn replaces_operator_token(&self, line: [u8; 32]) -> Result<bool, Halt> {
+    fn replaces_operator_token(&self, line: [u8; 32], new_expires: Option<UnixMillis>) -> Result<bool, Halt> {
         for (key, _) in self.after.list_writes(Keyspace::OperatorToken) {
             if let Ok(TypedKey::OperatorToken { hash }) = key.decode()
                 && let Some(old) = self.before.read(key::OperatorToken { hash })?
                 && self.before.state.first_token(hash)? == line
             {
                 let after = self.after.read(key::OperatorToken { hash })?.map(|token| token.expires);
-                return Ok(self.is_retired(old.token_id, old.expires, after));
+                return Ok(self.is_replaced(
+                    OldToken { token: old.token_id, created: old.created, expires: old.expires },
+                    after,
+                    new_expires,
+                ));
             }
         }
         Ok(false)

@@ -96,7 +96,10 @@ impl Inspection<'_, '_> {
         match (before, after) {
             (None, None) => {}
             (Some(before), None) if is_provisional(self.before, secret, before) => {}
-            (Some(_), None) => actions.push("delete it".to_owned()),
+            (Some(before), None) => {
+                let is_kept = !read_retention(self.after, before.account)?.contains(&0);
+                actions.push(if is_kept { "delete it" } else { "delete it permanently" }.to_owned());
+            }
             (None, Some(after)) => {
                 let noun = if self.after.has(key::Plain { secret }) { "a plain variable" } else { "a secret" };
                 let verb =
@@ -147,19 +150,50 @@ impl Inspection<'_, '_> {
         Ok(Some(format!("with the scopes {}", name_scopes(self.after.scopes_in(after.store, after.scopes)?))))
     }
 
-    /// A copy outside the environment can be bound without approval.
+    /// A copy outside the environment can be bound without approval. For a copy into it, the approver must know the source.
     pub(super) fn check_copies(&mut self) -> Result<(), Halt> {
         let Target::Secrets(target) = self.body.target() else { return Ok(()) };
         let home = reach::find_environment(self.after, target.account, target.store)?;
+        let changed = Environments::from_iter(self.findings.iter().map(|found| found.environment.clone()));
 
         for &(store, secret) in &self.after.copied {
-            if let Some(source) = reach::find_environment(self.before, target.account, store)?
-                && home.as_ref() != Some(&source)
-                && !self.before.has(key::Plain { secret })
-            {
-                let action = format!("copy its value to the store {}", self.name_store(target.store)?);
-                let stamp = self.before.read(key::Secret { store, secret })?.map(|record| record.stamp());
-                self.add([source], Kind::Ordinary, &self.name_secret(store, secret)?, &action)[0].replaces = stamp;
+            let source = reach::find_environment(self.before, target.account, store)?;
+            let left = source.filter(|source| home.as_ref() != Some(source) && !self.before.has(key::Plain { secret }));
+            let environments = Environments::from_iter(changed.iter().cloned().chain(left));
+            if environments.is_empty() {
+                continue;
+            }
+
+            let action = format!("copy its value to the store {}", self.name_store(target.store)?);
+            let stamp = self.before.read(key::Secret { store, secret })?.map(|record| record.stamp());
+            for finding in self.add(environments, Kind::Ordinary, &self.name_secret(store, secret)?, &action) {
+                finding.replaces = stamp;
+            }
+        }
+        Ok(())
+    }
+
+    /// Only a command about that very secret counts. Others remove it to make room, within the account's limits.
+    pub(super) fn check_deleted(&mut self, store: StoreId, secret: SecretId) -> Result<(), Halt> {
+        let is_gone = !self.after.has(key::Deleted { store, secret }) && !self.after.has(key::Secret { store, secret });
+        let is_only_change = self.after.list_written_secrets()?.is_empty();
+        if let Some(kept) = self.before.read(key::Deleted { store, secret })?.filter(|_| is_gone && is_only_change)
+            && matches!(self.body.target(), Target::Secrets(target) if target.store == store)
+        {
+            let environments = reach::list_readers(self.before, kept.secret.account, store, None)?;
+            let object = format!("deleted secret {}/{}", self.name_store(store)?, kept.secret.name);
+            self.add(environments, Kind::Ordinary, &object, "destroy it permanently");
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_retention(&mut self) -> Result<(), Halt> {
+        for environment in self.before.state.list_protections()?.into_keys() {
+            let before = read_retention(self.before, environment.account)?;
+            let after @ [window_ms, secrets, bytes] = read_retention(self.after, environment.account)?;
+            if after.iter().zip(before).any(|(after, before)| *after < before) {
+                let action = format!("keep them for {} s, and at most {secrets} with {bytes} bytes", window_ms / 1000);
+                self.add([environment], Kind::Ordinary, "deleted secrets", &action);
             }
         }
         Ok(())
@@ -221,7 +255,7 @@ impl Inspection<'_, '_> {
             }
             (Keyspace::VersionLimit, Some(_)) => {
                 let versions = self.after.read(key::VersionLimit { store })?.unwrap_or(VERSIONS_MAX as u64);
-                format!("keep {versions} versions")
+                format!("keep {versions} versions, and destroy any older ones")
             }
             (Keyspace::DefaultPlan, Some(_)) => match self.after.read(key::DefaultPlan { store })? {
                 Some(plan) => format!("roll out with {}", describe_plan(&plan)),
@@ -261,7 +295,10 @@ impl Inspection<'_, '_> {
 
     pub(super) fn check_app(&mut self, consumer: ConsumerRef) -> Result<(), Halt> {
         let before = self.before.state.app(&consumer)?;
-        let Some(after) = self.after.read(key::App { consumer: consumer.clone() })? else { return Ok(()) };
+        let Some(after) = self.after.read(key::App { consumer: consumer.clone() })? else {
+            self.add(self.list_of_consumer(&consumer)?, Kind::Ordinary, &format!("app {consumer}"), "delete it");
+            return Ok(());
+        };
         let allowed = before.as_ref().map(|app| app.allowed.clone()).unwrap_or_default();
 
         let mut actions = Vec::from_iter(after.allowed.difference(&allowed).map(|name| format!("allow {name}")));
@@ -350,4 +387,12 @@ impl Inspection<'_, '_> {
 
 fn is_provisional(view: &View<'_>, secret: SecretId, record: &SecretSummary) -> bool {
     record.candidate == Some(record.current) && view.has(key::Staged { secret })
+}
+
+/// For how long an account keeps deleted secrets, how many, and how many bytes of them.
+fn read_retention(view: &View<'_>, account: AccountId) -> Result<[u64; 3], Halt> {
+    let own = view.read(key::Limits { account: Some(account) })?.unwrap_or_default();
+    let cluster = view.read(key::Limits { account: None })?.unwrap_or_default();
+    let limits = view.state.combine_limits(&own, &cluster)?;
+    Ok([limits.undelete_window_ms, limits.undelete_secrets.into(), limits.undelete_bytes])
 }
