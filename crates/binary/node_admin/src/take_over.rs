@@ -89,8 +89,8 @@ pub async fn run(global: &Global, arguments: &TakeOver) -> Result<(), Failure> {
     out.say("the node has taken over, and the edges are switching to it. The restore's token lasts another day");
     if plan.suspends_access {
         out.say(
-            "operator access is suspended. Revoke what was revoked in the missing time, and then run `cinnabar \
-             cluster take-over --confirm-access`",
+            "operator access is suspended. Revoke what was revoked in the missing time, protect the environments that were \
+             protected in it, and then run `cinnabar cluster take-over --confirm-access`",
         );
     }
     Ok(())

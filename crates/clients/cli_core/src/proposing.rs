@@ -18,7 +18,7 @@ const SINGLE_CHANGES: [(&str, &[&str]); 17] = [
     ("node token", &["create"]),
     ("role", &["grant"]),
     ("rollout", &["promote", "retry", "exempt", "default"]),
-    ("rotator", &["enable"]),
+    ("rotator", &["enable", "disable"]),
     ("secret", &["create", "set", "edit", "copy", "rollback", "delete", "undelete", "destroy", "import"]),
     ("store", &["edit", "move", "delete", "undelete"]),
     ("token", &["create", "roll"]),

@@ -147,7 +147,8 @@ impl Unsigned {
             (CommandBody::ReplaceNodeKeys { .. }, Some(signer)) => Principal::Node { node: signer.node },
             _ => Principal::Operator { token: self.token },
         };
-        match state.dry_run_body(principal, &body, self.plan.time)? {
+        let modifiers = Vec::from_iter((!state.list_protections()?.is_empty()).then_some(state::Modifier::Restoring));
+        match state.dry_run_with_modifiers(principal, &body, &modifiers, self.plan.time)? {
             Ok(()) => {}
             // An edge's replica or an earlier command has removed it already.
             Err(rejection) if rejection.kind == RejectionKind::NotFound => return Ok(()),
@@ -161,7 +162,7 @@ impl Unsigned {
             request: None,
             origin: state::Origin { peer: "restore".to_owned(), request: String::new() },
             body,
-            modifiers: Vec::new(),
+            modifiers,
         };
         begun.audit.extend(state.apply(LogIndex::new(state.applied_index().get() + 1), &command)?.audit);
         Ok(())

@@ -314,7 +314,7 @@ impl<'a> Planner<'a> {
         let restored = &self.situation.hold.restored;
         self.report.lost = list_additions(restored, later)?;
         self.report.lost.push(format!(
-            "every other change after {} that withdrew no access, such as settings, limits and new roles",
+            "every other change after {} that withdrew no access, such as settings, limits, approvers and new roles",
             runtime::date(restored.last_time().get())
         ));
         self.withdrawals.revoke_later_nodes(restored, later)?;

@@ -222,6 +222,17 @@ impl Withdrawals {
             }
         }
 
+        for (environment, protection) in later.list_protections()? {
+            if state.protection(&environment)?.as_ref() != Some(&protection) {
+                let description =
+                    format!("changes to the environment {} without its later approvers", environment.name);
+                let command = CommandBody::Protect { environment, protection: Some(protection) };
+                if command.level() <= state.feature_level()? {
+                    self.add(description, command);
+                }
+            }
+        }
+
         for found in state::read_all_pages(|after| state.rules(None, after, PAGE_MAX)) {
             let (rule, record) = found?;
             if !matches!(record.result, RuleResult::Consumer(_))

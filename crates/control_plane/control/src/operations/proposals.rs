@@ -46,14 +46,14 @@ pub(super) async fn save(
         return Err(FieldError::new(wire::EXPECT_EFFECTS_METADATA, "does not apply to a proposal").into());
     }
 
+    // The dry run also checks the etags, and what `apply` cannot know, such as whether a rollout would try anything.
     let mut modifiers = [&call.modifiers[..], &planned.modifiers].concat();
-    modifiers.retain(Modifier::is_part_of_proposal);
-    let planned = PlannedCommand { modifiers, ..planned };
+    modifiers.retain(|modifier| modifier.is_part_of_proposal() || matches!(modifier, Modifier::ExpectEtags(_)));
+    let mut planned = PlannedCommand { modifiers, ..planned };
     let plan = convert_check_result(state.plan_proposal(token, &planned.body, &planned.modifiers, core.now()))?;
-
-    // The proposer also checks what `apply` cannot know, such as whether a rollout would try anything.
     let call = &Call { modifiers: Vec::new(), ..call.clone() };
     write::dry_run(core, call, &state, Principal::Proposer { token }, planned.clone()).await?;
+    planned.modifiers.retain(Modifier::is_part_of_proposal);
 
     let content = match plan.token_lifetime_ms {
         Some(_) => ProposalContent { key: None, command: Vec::new() },
@@ -182,7 +182,11 @@ impl<'a> Viewer<'a> {
             rejected_by: if let ProposalState::Rejected(name) = &now { name.to_string() } else { String::new() },
             waiting_for: if is_pending { list_waited_for(self.state, proposal)? } else { Vec::new() },
             may_approve: may_write && is_pending && is_approver && may_sign(proposal, &self.party),
-            may_reject: may_write && now.is_open() && (is_approver || proposal.proposer == self.party),
+            may_reject: may_write
+                && now.is_open()
+                && (is_approver
+                    || proposal.proposer == self.party
+                    || self.caller.may(Right::ManageTokens, GrantScope::Cluster)),
             for_token: proposal.plan.token_lifetime_ms.is_some(),
             account_id: proposal.account().map(|account| account.to_string()).unwrap_or_default(),
         })

@@ -25,7 +25,7 @@ use std::{collections::BTreeMap, time::Duration};
 use types::{AccountId, StoreId, UnixMillis};
 
 use self::guarded::{Finding, Kind};
-use super::{Halt, Identity, Rehearsal, Verdict, View, backups, call_handler, gate, reject, split_rejection};
+use super::{Halt, Identity, Rehearsal, Verdict, View, call_handler, gate, reject, split_rejection};
 use crate::{
     CommandBody, Grant, GrantScope, Keyspace, Modifier, Operator, Permission, Principal, Reason, Rejection, ReplyBody,
     Right, Role, State,
@@ -33,7 +33,7 @@ use crate::{
     format, key,
     limits::{APPROVERS_MIN, PROTECTION_PARTIES_MAX, SUMMARY_LINE_BYTES_MAX, SUMMARY_LINES_MAX},
     record::{
-        EnvironmentRef, Party, ProposalId, ProposalPlan, ProposalRecord, ProposalState, ProtectionRecord,
+        EnvironmentRef, Party, ProposalId, ProposalPlan, ProposalRecord, ProposalState, ProtectionRecord, RuleResult,
         TokenTermsRecord,
     },
     target::{Secrets, Target},
@@ -56,12 +56,9 @@ pub(super) fn protect(
     match protection {
         Some(protection) => {
             check_parties(view, protection)?;
-            view.put(at.clone(), protection);
+            view.put(at, protection);
         }
-        None => view.delete(at.clone()),
-    }
-    if view.has_changed(at) {
-        backups::outdate(view)?;
+        None => view.delete(at),
     }
     Ok(ReplyBody::EnvironmentChanged)
 }
@@ -131,8 +128,13 @@ fn restore_proposer(view: &View<'_>, id: ProposalId, proposal: ProposalRecord) -
         };
     };
 
+    // A member counts only while some rule still leads to it.
+    let rules = reach::list_rules(view)?;
+    let has_rule = |member: &&_| {
+        rules.iter().any(|(_, result)| matches!(result, RuleResult::Login(terms) if terms.member == **member))
+    };
     let mut grants = Vec::new();
-    for member in &members {
+    for member in members.iter().filter(has_rule) {
         grants.extend(view.state.member_at(member, view.time)?.into_iter().flat_map(|record| record.grants));
     }
     let terms = TokenTermsRecord { member: Some(first), permission: Permission::Edit, reach: Vec::new() };
@@ -149,7 +151,7 @@ pub(super) fn enforce(view: &mut View<'_>, identity: &Identity, body: &CommandBo
         }
         return proposals::finish(view, id, proposal, body);
     }
-    if operator.is_proposer || Rehearsal::is_stand_in(operator) {
+    if operator.is_proposer || Rehearsal::is_stand_in(operator) || view.modifiers.contains(&Modifier::Restoring) {
         return Ok(());
     }
 

@@ -38,7 +38,7 @@ pub(super) fn update(view: &mut View<'_>) -> Result<(), Halt> {
 
 /// Runs after each command that withdraws something. Edges hold none of these records.
 pub(super) fn mark_operator_withdrawal(view: &mut View<'_>) -> Result<(), Halt> {
-    let access = [Keyspace::OperatorToken, Keyspace::Member, Keyspace::ReadGrant, Keyspace::Rule];
+    let access = [Keyspace::OperatorToken, Keyspace::Member, Keyspace::ReadGrant, Keyspace::Rule, Keyspace::Protection];
     if !view.list_changed_keys(&access).is_empty() && view.state.supports(Feature::RecoveryCopies)? {
         let time = view.time;
         view.put(key::OperatorWithdrawal, &time);

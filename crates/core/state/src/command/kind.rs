@@ -377,7 +377,7 @@ kinds! {
     AbandonRequest = 172, "abandon-request", level 12, needs ReadMetadata on Nothing,
         audit Routine [], retry Reply, issues Nothing, backup Valid;
     Protect = 173, "protect-environment", level 12, needs ManageDomains on Cluster,
-        audit Update [], retry Reply, issues Nothing, backup Valid;
+        audit Update [], retry Reply, issues Nothing, backup Outdated;
     // The caller of these three needs the right in any scope.
     Propose = 174, "propose", level 12, needs Propose on Nothing,
         audit Create [], retry Reply, issues Nothing, backup Valid;

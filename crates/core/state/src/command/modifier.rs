@@ -73,12 +73,21 @@ pub enum Modifier {
     Approve(ProposalId),
     /// Undeleting a store or an app also undeletes all that was deleted with it, so that one approval covers it.
     UndeleteAll,
+    /// A restore repeats what a later state has shown, so it needs no approval. No request can set this.
+    Restoring,
 }
 
 impl Modifier {
-    /// False for those that only concern one request.
+    /// False for those that only concern one request. A proposal's base takes the place of etags, which a restore changes.
     pub const fn is_part_of_proposal(&self) -> bool {
-        !matches!(self, Self::KeepTokenCopy(_) | Self::KeepWarnings(_) | Self::ExpectEffects(_) | Self::Approve(_))
+        !matches!(
+            self,
+            Self::KeepTokenCopy(_)
+                | Self::KeepWarnings(_)
+                | Self::ExpectEffects(_)
+                | Self::ExpectEtags(_)
+                | Self::Approve(_)
+        )
     }
 
     /// The lowest feature level at which every node can decode the modifier.
@@ -101,7 +110,7 @@ impl Modifier {
             Self::LeaveOutdated => Feature::BuiltValueGuard.level(),
             Self::KeepWarnings(_) => Feature::KeptWarnings.level(),
             Self::ExpectRecoveryKey(_) => Feature::ReplaceableRecoveryKey.level(),
-            Self::Approve(_) | Self::UndeleteAll => Feature::Approval.level(),
+            Self::Approve(_) | Self::UndeleteAll | Self::Restoring => Feature::Approval.level(),
             Self::EditStorage(_) => Feature::ByteLimits.level(),
             Self::ExpectLostAccess(_) | Self::OnlyNewBindings | Self::Plain(_) | Self::JoinRules(_) => {
                 Feature::Modifiers.level()

@@ -49,6 +49,17 @@ pub struct Person {
 }
 
 impl Person {
+    /// Whether this person has made a proposal, or has approved it.
+    pub fn has_signed(&self, proposal: &crate::record::ProposalRecord) -> bool {
+        use crate::record::Party;
+        let mut parties = proposal.approvals.iter().map(|signature| &signature.party).chain([&proposal.proposer]);
+        parties.any(|party| match party {
+            Party::Person(subject) => self.subjects.contains(subject),
+            Party::Member(member) => member.name.as_str().to_lowercase() == self.name,
+            Party::Token(_) | Party::Rule(_) => false,
+        })
+    }
+
     /// A person of whom only the name is known.
     pub(super) fn named(name: &str) -> Self {
         Self {

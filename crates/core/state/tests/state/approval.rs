@@ -319,7 +319,10 @@ fn walk(fixture: &Fixture, revisions: &[u64]) -> Walks {
                         .for_each(|carried| *carried.value = seal(carried.value.value_id, &domain));
                 }
                 let has_modifier = generator.pick(&[true, false, false]);
-                let modifiers = Vec::from_iter(generator.make::<Modifier>(None).filter(|_| has_modifier));
+                let modifiers = generator
+                    .make::<Modifier>(None)
+                    .filter(|modifier| has_modifier && *modifier != Modifier::Restoring);
+                let modifiers = Vec::from_iter(modifiers);
 
                 let kind = body.kind().name();
                 walks.sent.insert(kind);

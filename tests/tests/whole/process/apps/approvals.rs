@@ -114,6 +114,9 @@ async fn new_ways_to_read_wait_and_withdrawals_do_not() {
         assert_contains(&cluster.expect(4, "", line).await, &["second person"]);
     }
 
+    cluster.create_token("spy").await;
+    assert_contains(&ana.ok("consumer bind spy shop/DB --propose").await, &["let its existing token"]);
+
     // An approval is good for one token.
     let id = propose(ana, "", "consumer token create shop --expires-in 1h").await;
     ben.ok(&format!("proposal approve {id} --yes")).await;
@@ -174,7 +177,9 @@ async fn one_proposal_brings_back_all_that_was_lost() {
         .await;
     assert_contains(&ana.expect(4, "", "secret destroy shop/PORT --yes").await, &["second person"]);
 
-    cluster.ok("role revoke ben --all --yes").await;
+    let id = propose(ben, "db-last", "secret set shop/DB").await;
+    cluster.fleet.cli.ok(&["access", "offboard", "ben", "--yes"]).await;
+    assert_contains(&ana.ok(&format!("proposal show {id}")).await, &["rejected by"]);
     assert_contains(&cluster.pipe("", "doctor").await.stdout, &["ben can no longer approve for prod"]);
 }
 
@@ -225,7 +230,7 @@ async fn proposal_survives_a_failover() {
 async fn proposal_survives_a_key_rotation_and_a_restore() {
     let mut team = Team::start(1).await;
     let rotated = propose(&team.ana, "db-second", "secret set shop/DB").await;
-    let restored = propose(&team.ana, "added-value", "secret create shop/ADDED").await;
+    let restored = propose(&team.ana, "8080", "secret set shop/PORT --plain").await;
 
     team.cluster.ok("key rotate kek --reseal").await;
     team.ben.ok(&format!("proposal approve {rotated} --yes --wait")).await;
@@ -236,7 +241,27 @@ async fn proposal_survives_a_key_rotation_and_a_restore() {
     restore_node(&mut team.cluster.fleet, "control-1", &[&backup]).await;
     team.ana.expect(4, "db-alone", "secret set shop/DB").await;
     team.ben.ok(&format!("proposal approve {restored} --yes --wait")).await;
-    assert_eq!(team.read("DB ADDED").await, "db-second\nadded-value\n");
+    assert_eq!(team.read("DB PORT").await, "db-second\n8080\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_to_an_earlier_time_keeps_later_approvers_and_withdrawals() {
+    let mut team = Team::start(1).await;
+    let directory = team.cluster.dir.join("saved").display().to_string();
+    std::fs::create_dir(&directory).unwrap();
+    let [earlier, later] = [1, 2].map(|number| format!("{directory}/{number}.cbsnap"));
+    team.cluster.add_person("cleo", &["reporter"]).await;
+    team.cluster.ok(&format!("backup save {earlier}")).await;
+    let at = runtime::date_in_millis(runtime::RealClock::wall_millis());
+
+    team.approve_twice(&find_id(&team.cluster.ok("environment protect prod --approver ana,ben,cleo --propose").await))
+        .await;
+    team.approve_twice(&propose(&team.dev, "", "secret edit shop/DB --scope none").await).await;
+    team.cluster.ok(&format!("backup save {later}")).await;
+
+    restore_node(&mut team.cluster.fleet, "control-1", &[&directory, "--at", &at]).await;
+    assert_contains(&team.ana.ok("environment list").await, &["ana, ben, cleo"]);
+    assert_eq!(team.cluster.json("app show shop").await["passed"], 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -121,6 +121,14 @@ fn plan_removals(
             _ => plan.revocations.push(body),
         }
     }
+
+    // A proposal outlives its proposer's login.
+    for (id, proposal) in state.list_proposals()? {
+        let may_reject = caller.may(state::Right::ManageTokens, state::GrantScope::Cluster);
+        if may_reject && !person.is_group && proposal.state_at(now).is_open() && person.has_signed(&proposal) {
+            plan.revocations.push(CommandBody::RejectProposal { id });
+        }
+    }
     Ok(plan)
 }
 

@@ -7,7 +7,7 @@
 mod credentials;
 mod values;
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use super::reach::{self, Environments};
 use crate::{
@@ -91,18 +91,22 @@ struct Inspection<'v, 'a> {
     after: &'v View<'a>,
     caller: &'v Operator,
     body: &'v CommandBody,
+    /// The consumers that may have entered an environment.
+    rebound: BTreeSet<types::ConsumerRef>,
     findings: Vec<Finding>,
 }
 
 pub(super) fn list(view: &View<'_>, caller: &Operator, body: &CommandBody) -> Result<Vec<Finding>, Halt> {
     let before = View::new(view.state, view.index, view.time);
-    let mut inspection = Inspection { before: &before, after: view, caller, body, findings: Vec::new() };
+    let mut inspection =
+        Inspection { before: &before, after: view, caller, body, rebound: BTreeSet::new(), findings: Vec::new() };
 
     inspection.check_secrets()?;
     inspection.check_copies()?;
     for key in view.list_changed_keys(&WATCHED).iter().filter_map(|key| key.decode().ok()) {
         inspection.check_record(key)?;
     }
+    inspection.check_newcomers()?;
 
     // The order of keys depends on new ids.
     let mut findings = inspection.findings;

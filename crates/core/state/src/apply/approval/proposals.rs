@@ -185,12 +185,13 @@ pub(crate) fn approve(view: &mut View<'_>, caller: &Identity, id: ProposalId) ->
     Ok(ReplyBody::ProposalMoved { id })
 }
 
-/// The proposer withdraws a proposal in the same way.
+/// The proposer withdraws a proposal in the same way, and so does an administrator who offboards somebody.
 pub(crate) fn decline(view: &mut View<'_>, caller: &Identity, id: ProposalId) -> Verdict<ReplyBody> {
     let operator = require_operator(view, caller)?;
     let mut proposal = find_open(view, id)?;
     let party = view.state.find_party(operator)?;
-    if party != proposal.proposer && !view.state.is_approver_of(&party, &proposal)? {
+    let is_administrator = operator.rights.allows(Right::ManageTokens, &GrantScope::Cluster, view);
+    if !is_administrator && party != proposal.proposer && !view.state.is_approver_of(&party, &proposal)? {
         return reject(Reason::NotAnApprover { principal: operator.token.name.clone(), proposal: id });
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use types::{AccountId, ConsumerRef, StoreId};
 
 use crate::{
-    Grant, GrantScope, MemberRef, Prefix, Role,
+    Grant, GrantScope, Keyspace, MemberRef, Prefix, Role, RuleRef,
     apply::{Halt, View, places},
     key,
     record::{BoundTo, DomainSet, EnvironmentRef, RuleResult},
@@ -113,4 +113,12 @@ pub(super) fn list_read_by_rule(view: &View<'_>, result: &RuleResult) -> Result<
         RuleResult::Consumer(consumer) => list_of_consumers(view, [consumer.clone()]),
         RuleResult::Edge(domains) => list_in_domains(view, domains),
     }
+}
+
+pub(super) fn list_rules(view: &View<'_>) -> Result<Vec<(RuleRef, RuleResult)>, Halt> {
+    let mut rules = Vec::new();
+    for at in view.state.keys_of::<key::Rule>(&Prefix::keyspace(Keyspace::Rule)) {
+        rules.extend(view.read(at.clone())?.map(|record| (at.rule, record.result)));
+    }
+    Ok(rules)
 }

@@ -82,6 +82,35 @@ impl Inspection<'_, '_> {
         Ok(())
     }
 
+    /// Anyone may have given a consumer credentials before it was protected. A pipeline would not notice them, so they always
+    /// need approval.
+    pub(super) fn check_newcomers(&mut self) -> Result<(), Halt> {
+        let state = self.before.state;
+        for consumer in std::mem::take(&mut self.rebound) {
+            let entered = reach::find_environment_of_consumer(self.after, &consumer)?;
+            if entered.is_none() || entered == reach::find_environment_of_consumer(self.before, &consumer)? {
+                continue;
+            }
+
+            let tokens = state.consumer_tokens(&consumer)?.into_iter();
+            let tokens = tokens.filter(|token| token.expires.is_none_or(|expires| self.after.time < expires));
+            let mut readers = Vec::from_iter(tokens.map(|token| format!("token {}", token.token_id)));
+            let granted = state.list_read_grants(Some(&consumer)).into_iter();
+            readers.extend(granted.map(|(_, member)| format!("read grant for {}", member.name)));
+            for (rule, result) in reach::list_rules(self.before)? {
+                readers.extend(
+                    matches!(result, RuleResult::Consumer(own) if own == consumer).then(|| format!("rule {rule}")),
+                );
+            }
+
+            for reader in readers {
+                let action = format!("let its existing {reader} read the environment");
+                self.add(entered.clone(), Kind::Protection, &format!("consumer {consumer}"), &action);
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn check_read_grant(&mut self, consumer: ConsumerRef, member: MemberRef) -> Result<(), Halt> {
         let at = key::ReadGrant { consumer: consumer.clone(), member: member.clone() };
         let Some(after) = self.after.read(at.clone())? else { return Ok(()) };

@@ -17,7 +17,7 @@ use crate::{
     },
     key,
     limits::VERSIONS_MAX,
-    record::{BindingTarget, BoundTo, Place, RolloutPlan, SecretSummary},
+    record::{BindingTarget, BoundTo, Place, RolloutPlan, RotatorSchedule, SecretSummary},
     target::Target,
 };
 
@@ -213,16 +213,34 @@ impl Inspection<'_, '_> {
 
     /// A rotator that may not publish must not create a database user either.
     pub(super) fn check_rotator(&mut self, store: StoreId, secret: SecretId) -> Result<(), Halt> {
-        let Some(after) = self.after.read(key::Rotator { store, secret })? else { return Ok(()) };
-        let action = match self.before.read(key::Rotator { store, secret })? {
-            Some(before) if after.users.len() > before.users.len() => "begin a rotation",
-            Some(before) if after.secrets == before.secrets => return Ok(()),
-            _ => "rotate it automatically",
+        let before = self.before.read(key::Rotator { store, secret })?;
+        let (secrets, action) = match (before, self.after.read(key::Rotator { store, secret })?) {
+            (None, None) => return Ok(()),
+            (Some(before), None) => (before.secrets, "stop rotating it".to_owned()),
+            (Some(before), Some(after)) if after.users.len() > before.users.len() => {
+                (after.secrets, "begin a rotation".to_owned())
+            }
+            (Some(before), Some(after)) if (&after.secrets, after.schedule) == (&before.secrets, before.schedule) => {
+                return Ok(());
+            }
+            (_, Some(after)) => {
+                let RotatorSchedule { every_ms, overlap_ms, deadline_ms } = after.schedule;
+                let deadline =
+                    deadline_ms.map(|millis| format!(" and a deadline of {} s", millis / 1000)).unwrap_or_default();
+                (
+                    after.secrets,
+                    format!(
+                        "rotate it every {} s, with an overlap of {} s{deadline}",
+                        every_ms / 1000,
+                        overlap_ms / 1000
+                    ),
+                )
+            }
         };
 
-        for secret in after.secrets {
+        for secret in secrets {
             let environments = self.list_readers_of_secret(store, secret)?;
-            self.add(environments, Kind::Ordinary, &self.name_secret(store, secret)?, action);
+            self.add(environments, Kind::Ordinary, &self.name_secret(store, secret)?, &action);
         }
         Ok(())
     }
@@ -242,6 +260,7 @@ impl Inspection<'_, '_> {
                 format!("give it the scopes {}", name_scopes(self.after.scopes_in(store, SecretScopes::OfStore)?))
             }
             (Keyspace::StorePlace, Some(_)) => {
+                self.rebound.extend(self.before.state.list_consumers_of_store(store));
                 kind = Kind::Protection;
                 let Place { project, environment } = places::read_place(self.after, store)?;
                 let project = project.map_or_else(|| "no project".to_owned(), |name| format!("the project {name}"));
@@ -277,6 +296,7 @@ impl Inspection<'_, '_> {
         }
 
         let at = key::Binding { consumer: consumer.clone(), name: name.clone() };
+        self.rebound.insert(consumer.clone());
         let describe = |view: &View<'_>| -> Result<Option<String>, Halt> {
             Ok(match view.read(at.clone())?.map(|binding| binding.target) {
                 Some(BindingTarget::Store { store, .. }) => Some(format!("the store {}", self.name_store(store)?)),
