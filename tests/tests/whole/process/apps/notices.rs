@@ -33,7 +33,7 @@ const KEY: [u8; 32] = [7; 32];
 struct Receiver {
     /// It responds with an error once it has this many notices.
     capacity: AtomicUsize,
-    refused: AtomicUsize,
+    rejected: AtomicUsize,
     notices: Mutex<Vec<Value>>,
 }
 
@@ -67,18 +67,18 @@ impl Receiver {
             notices.push(serde_json::from_str(&body).unwrap());
             204
         } else {
-            self.refused.fetch_add(1, Ordering::SeqCst);
+            self.rejected.fetch_add(1, Ordering::SeqCst);
             503
         };
         Ok(Response::builder().status(status).body(String::new()).unwrap())
     }
 
-    async fn until_refuses_after(&self, count: usize) {
+    async fn until_rejects_after(&self, count: usize) {
         self.capacity.store(count, Ordering::SeqCst);
         until("the notices", async || (self.notices.lock().len() == count).then_some(()).ok_or_else(String::new)).await;
-        let refused = self.refused.load(Ordering::SeqCst);
-        until("a refusal", async || {
-            (self.refused.load(Ordering::SeqCst) > refused).then_some(()).ok_or_else(String::new)
+        let rejected = self.rejected.load(Ordering::SeqCst);
+        until("a rejection", async || {
+            (self.rejected.load(Ordering::SeqCst) > rejected).then_some(()).ok_or_else(String::new)
         })
         .await;
     }
@@ -110,7 +110,7 @@ async fn every_notice_arrives_in_order_through_outages() {
     let id = propose(&ana, "value-2", "secret set shop/DB").await;
     ben.ok(&format!("proposal approve {id} --yes")).await;
     // The approval and its change are two notices of one entry, and only the first gets through.
-    receiver.until_refuses_after(3).await;
+    receiver.until_rejects_after(3).await;
 
     let leader = cluster.fleet.leader().await;
     cluster.fleet.kill(&leader);
@@ -119,7 +119,7 @@ async fn every_notice_arrives_in_order_through_outages() {
     ana.expect(0, "value-3", "secret create stage/LAST").await;
 
     let notify = start_notify(&cluster, &ana, "hook", &options);
-    receiver.until_refuses_after(5).await;
+    receiver.until_rejects_after(5).await;
     receiver.capacity.store(usize::MAX, Ordering::SeqCst);
     let notices = until("the last notice", async || {
         Some(receiver.notices.lock().clone()).filter(|all| all.len() == 7).ok_or_else(String::new)
@@ -157,7 +157,7 @@ async fn notices_are_filtered_and_a_restore_shows_as_a_gap() {
     let backup = cluster.dir.join("saved.cbsnap").display().to_string();
     cluster.ok(&format!("backup save {backup}")).await;
 
-    let of_prod = start_notify(&cluster, &ana, "prod", "--environment prod -- cat");
+    let of_prod = start_notify(&cluster, &ana, "prod", "--project shop --environment prod -- cat");
     let of_outsider = start_notify(&cluster, &outsider, "outsider", "--type expiring");
     for notify in [&of_prod, &of_outsider] {
         until_logs(notify, "following events").await;
@@ -166,6 +166,10 @@ async fn notices_are_filtered_and_a_restore_shows_as_a_gap() {
     cluster.expect(0, "value", "secret create stage/SOON --expires 3d").await;
     until_logs(&of_outsider, "SOON").await;
     assert_contains(&until_logs(&of_prod, "expiring").await, &["[\"DB\"]"]);
+
+    cluster.ok("store create elsewhere --project blog --environment staging").await;
+    propose(&ana, "", "secret copy shop/DB elsewhere/DB").await;
+    until_logs(&of_prod, "\"proposed\"").await;
 
     restore_node(&mut cluster.fleet, "control-1", &[&backup]).await;
     assert!(!until_logs(&of_prod, "\"gap\"").await.contains("SOON"));

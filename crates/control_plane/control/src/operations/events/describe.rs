@@ -275,22 +275,24 @@ impl Describer<'_> {
         };
         event.project = place.project.map(String::from).unwrap_or_default();
         event.environment = place.environment.map(String::from).unwrap_or_default();
-        if ![EventType::Proposed, EventType::Approved, EventType::Rejected].contains(&event.r#type()) {
+        let is_of_proposal = [EventType::Proposed, EventType::Approved, EventType::Rejected].contains(&event.r#type());
+        if !is_of_proposal || !matches!(scope, GrantScope::Store(..)) {
             return Ok(is_wanted);
         }
 
-        // A proposal concerns the environments that must approve it, wherever its store is. Without a project, it may
-        // concern each of them.
+        // A proposal concerns the environments that must approve it, wherever its store is. If that is elsewhere, it may
+        // concern any of their projects.
         let changes = entry.context.iter().flat_map(|context| &context.changes);
         let needing = changes.filter(|change| change.is_of(AuditField::PROPOSAL_ENVIRONMENT) && change.scope == *scope);
         let needing = Vec::from_iter(needing.map(|change| read_text(change.after.as_ref())));
+        let is_within_project = needing == [event.environment.as_str()] && !event.project.is_empty();
         if let [only] = needing[..] {
             only.clone_into(&mut event.environment);
         }
         let Place { project, environment } = &self.filter.place;
         Ok(is_wanted
             || environment.as_ref().is_none_or(|name| needing.contains(&name.as_str()))
-                && project.as_ref().is_none_or(|name| event.project.is_empty() || name.as_str() == event.project))
+                && project.as_ref().is_none_or(|name| !is_within_project || name.as_str() == event.project))
     }
 
     fn name_store(&self, entry: &AuditEntry, store: StoreId) -> Result<String, ApiError> {
