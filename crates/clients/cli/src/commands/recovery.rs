@@ -44,6 +44,13 @@ pub async fn recover(
         request.confirmed = true;
     }
 
+    // A proposal ends the command before it prints the reply.
+    if session.global.propose.is_some() {
+        for secret in preview.secrets.iter().filter(|secret| secret.action() == RecoveryAction::Skip) {
+            out.warn(&format!("the proposal leaves out {}: {}", secret.name, secret.reason));
+        }
+    }
+
     request.dry_run = false;
     let reply = send(&client, &mut request, unlock).await?;
     print_reply(session, &reply)
