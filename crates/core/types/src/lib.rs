@@ -48,7 +48,7 @@ pub use numbers::{
     to_millis,
 };
 pub use pattern::matches_pattern;
-pub use roughly::roughly;
+pub use roughly::{exactly, roughly};
 pub use route::{HostPattern, ParseRouteError, RoutePattern, normalise_path};
 pub use scope::{ParseScopeError, Scope, ScopeSet, SecretScopes};
 pub use sealed::{SealedFormatError, SealedValue, VALUE_BYTES_MAX};

@@ -14,6 +14,16 @@ pub fn roughly(duration: Duration) -> String {
     }
 }
 
+/// Formats a duration in the largest unit that loses nothing: `1500 ms`, `90 min`, `24 h` or `30 days`.
+pub fn exactly(millis: u64) -> String {
+    let units = [(86_400_000, "days"), (3_600_000, "h"), (60_000, "min"), (1000, "s")];
+    match units.into_iter().find(|(size, _)| millis.is_multiple_of(*size) && millis > *size) {
+        Some((size, unit)) => format!("{} {unit}", millis / size),
+        None if millis.is_multiple_of(1000) => format!("{} s", millis / 1000),
+        None => format!("{millis} ms"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -30,5 +40,11 @@ mod tests {
         ] {
             assert_eq!(roughly(Duration::from_millis(millis)), text);
         }
+    }
+
+    #[test]
+    fn exact_duration_is_never_rounded() {
+        let texts = [0, 1000, 1500, 5_400_000, 86_400_000, 2_592_000_000, 2_592_001_000].map(exactly);
+        assert_eq!(texts, ["0 s", "1 s", "1500 ms", "90 min", "24 h", "30 days", "2592001 s"]);
     }
 }

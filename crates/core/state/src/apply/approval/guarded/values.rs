@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::{
     AccountId, BindingName, ConsumerRef, ScopeSet, SecretId, SecretScopes, StoreId, WorkerName, WorkerVersionId,
+    exactly,
 };
 
 use super::{Inspection, Kind};
@@ -30,7 +31,7 @@ fn describe_plan(plan: &RolloutPlan) -> String {
     let stages = Vec::from_iter(plan.stages.iter().map(ToString::to_string)).join(",");
     let RolloutPlan { soak_ms, failures, silent_edges, is_strict, .. } = plan;
     let strict = if *is_strict { ", strict" } else { "" };
-    format!("stages {stages}, soak {}s, failures {failures}, silent edges {silent_edges}{strict}", soak_ms / 1000)
+    format!("stages {stages}, soak {}, failures {failures}, silent edges {silent_edges}{strict}", exactly(*soak_ms))
 }
 
 impl Inspection<'_, '_> {
@@ -192,7 +193,10 @@ impl Inspection<'_, '_> {
             let before = read_retention(self.before, environment.account)?;
             let after @ [window_ms, secrets, bytes] = read_retention(self.after, environment.account)?;
             if after.iter().zip(before).any(|(after, before)| *after < before) {
-                let action = format!("keep them for {} s, and at most {secrets} with {bytes} bytes", window_ms / 1000);
+                let action = format!(
+                    "keep them for {}, and at most {secrets} of them, with {bytes} bytes in all",
+                    exactly(window_ms)
+                );
                 self.add([environment], Kind::Ordinary, "deleted secrets", &action);
             }
         }
@@ -225,16 +229,10 @@ impl Inspection<'_, '_> {
             }
             (_, Some(after)) => {
                 let RotatorSchedule { every_ms, overlap_ms, deadline_ms } = after.schedule;
-                let deadline =
-                    deadline_ms.map(|millis| format!(" and a deadline of {} s", millis / 1000)).unwrap_or_default();
-                (
-                    after.secrets,
-                    format!(
-                        "rotate it every {} s, with an overlap of {} s{deadline}",
-                        every_ms / 1000,
-                        overlap_ms / 1000
-                    ),
-                )
+                let [every, overlap] = [every_ms, overlap_ms].map(exactly);
+                let deadline = deadline_ms.map(|millis| format!(" and a deadline of {}", exactly(millis)));
+                let deadline = deadline.unwrap_or_default();
+                (after.secrets, format!("rotate it every {every}, with an overlap of {overlap}{deadline}"))
             }
         };
 
