@@ -45,10 +45,12 @@ pub async fn recover(
     }
 
     // A proposal ends the command before it prints the reply.
-    if session.global.propose.is_some() {
-        for secret in preview.secrets.iter().filter(|secret| secret.action() == RecoveryAction::Skip) {
+    let skipped = Vec::from_iter(preview.secrets.iter().filter(|secret| secret.action() == RecoveryAction::Skip));
+    if session.global.propose.is_some() && !skipped.is_empty() {
+        for secret in &skipped {
             out.warn(&format!("the proposal leaves out {}: {}", secret.name, secret.reason));
         }
+        session.prompt_to_continue("this proposes only a part of the recovery", arguments.yes)?;
     }
 
     request.dry_run = false;
