@@ -78,7 +78,10 @@ async fn start(core: Arc<Core>, call: Call, message: v1::WatchEventsRequest) -> 
     caller.require_somewhere()?;
     let account = account.map(|account| resolve::account(&state, &caller, Some(&account))).transpose()?;
     let filter = Filter { account, place };
-    filter.check_environment(&state, &caller)?;
+    // A place that was deleted since may still have events after the cursor.
+    if message.cursor.is_empty() {
+        filter.check_names(&state, &caller)?;
+    }
 
     let head = state.audit_head()?;
     let cursor = match message.cursor.as_str() {

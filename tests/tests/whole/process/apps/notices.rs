@@ -20,6 +20,7 @@ use tests::{
     process::{Server, until},
     support::{
         apps::{AppCluster, Person, assert_contains},
+        holders::configure_rotator,
         restores::restore_node,
     },
 };
@@ -157,6 +158,9 @@ async fn notices_are_filtered_and_a_restore_shows_as_a_gap() {
     let backup = cluster.dir.join("saved.cbsnap").display().to_string();
     cluster.ok(&format!("backup save {backup}")).await;
 
+    assert_contains(&ana.expect(3, "", "notify --project shpo").await, &["project shpo"]);
+    assert_contains(&ana.expect(3, "", "notify --environment prd").await, &["prd"]);
+
     let of_prod = start_notify(&cluster, &ana, "prod", "--project shop --environment prod -- cat");
     let of_outsider = start_notify(&cluster, &outsider, "outsider", "--type expiring");
     for notify in [&of_prod, &of_outsider] {
@@ -175,4 +179,24 @@ async fn notices_are_filtered_and_a_restore_shows_as_a_gap() {
     assert!(!until_logs(&of_prod, "\"gap\"").await.contains("SOON"));
     let log = until_logs(&of_outsider, "\"gap\"").await;
     assert!(!log.contains("\"DB\"") && !log.contains("\"changed\""), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_rotation_is_announced_without_what_its_program_said() {
+    let cluster = AppCluster::start().await;
+    cluster.create_app("shop", "DB=first\n", "").await;
+    let ana = cluster.add_person("ana", &["reporter"]).await;
+    let notify = start_notify(&cluster, &ana, "failures", "--type rotation_failed");
+    until_logs(&notify, "following events").await;
+
+    let config = configure_rotator(&cluster, &["shop/DB"], "{password}");
+    let failing = r#"['/bin/sh', '-c', '[ "$0" = list ] || { echo "cinnabar: said-by-it" >&2; exit 1; }']"#;
+    fs::write(&config, fs::read_to_string(&config).unwrap().replace("command = []", &format!("command = {failing}")))
+        .unwrap();
+    cluster.ok("rotator enable shop/DB --every 30d").await;
+    cluster.ok("secret rotate shop/DB").await;
+    cluster.expect(1, "", &format!("rotator run --once --config {}", config.display())).await;
+
+    let log = until_logs(&notify, "rotation_failed").await;
+    assert!(log.contains("[\"DB\"]") && !log.contains("said-by-it"), "{log}");
 }

@@ -12,7 +12,10 @@ use state::{
     record::{Place, ProposalState, RolloutEnd, RolloutEvent},
 };
 use types::{AccountId, Hash, StoreId, UnixMillis, to_hex};
-use wire::v1::{self, EventType};
+use wire::{
+    ErrorKind,
+    v1::{self, EventType},
+};
 
 use crate::{
     error::{ApiError, from_rejection},
@@ -28,20 +31,37 @@ pub(super) struct Filter {
 }
 
 impl Filter {
-    /// A misspelt environment would look like one in which nothing happens.
-    pub(super) fn check_environment(&self, state: &State, caller: &Caller) -> Result<(), ApiError> {
-        let Some(name) = &self.place.environment else { return Ok(()) };
+    /// A misspelt name would look like a place in which nothing happens.
+    pub(super) fn check_names(&self, state: &State, caller: &Caller) -> Result<(), ApiError> {
+        let Place { mut project, mut environment } = self.place.clone();
         for found in
             state::read_all_pages(|after| state.accounts(after, PAGE_MAX, |account| caller.sees_account(account)))
         {
             let (account, _) = found?;
-            if self.account.is_none_or(|wanted| wanted == account)
+            if self.account.is_some_and(|wanted| wanted != account) {
+                continue;
+            }
+            if let Some(name) = &environment
                 && (state.domain_of_environment(account, name)?.is_some() || state.list_labels(account)?.contains(name))
             {
-                return Ok(());
+                environment = None;
+            }
+
+            let is_in_project = |store| {
+                caller.sees_store(account, store) && state.place_of_store(store).is_ok_and(|own| own.project == project)
+            };
+            if project.is_some() && !state.stores(account, None, 1, is_in_project)?.items.is_empty() {
+                project = None;
             }
         }
-        Err(from_rejection(Reason::NoEnvironment { environment: name.clone() }.into()))
+
+        match (environment, project) {
+            (Some(environment), _) => Err(from_rejection(Reason::NoEnvironment { environment }.into())),
+            (_, Some(name)) => {
+                Err(ApiError::new(ErrorKind::NotFound, format!("you see no app or store in a project {name}")))
+            }
+            (None, None) => Ok(()),
+        }
     }
 }
 
