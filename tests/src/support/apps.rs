@@ -172,17 +172,20 @@ impl<F: Borrow<Fleet>> AppCluster<F> {
             self.ok(&format!("role grant {name} {role}@{}{store}", self.account)).await;
         }
         let created = self.json(&format!("token create --member {name} --use-read-grants")).await;
+        self.connect(name, created["token"].as_str().unwrap()).await
+    }
 
+    /// Sets up a command line for this account. With an empty token, it has yet to log in.
+    pub async fn connect(&self, name: &str, token: &str) -> Person {
         let fleet = self.fleet.borrow();
         let ca = self.dir.join("ca.pem");
         fs::write(&ca, fleet.credentials().0).unwrap();
         let config = self.dir.join(format!("{name}.toml"));
-        let token = created["token"].as_str().unwrap().to_owned();
-        let person = Person { cli: Cli::new(&self.dir, &config), config, token };
+        let person = Person { cli: Cli::new(&self.dir, &config), config, token: token.to_owned() };
 
         let address = fleet.address("control-1");
         let add = format!("-a {} context add {name} --control {address} --ca {}", self.account, ca.display());
-        person.expect(0, &person.token, &add).await;
+        person.expect(0, token, &(add + if token.is_empty() { " --no-token" } else { "" })).await;
         person
     }
 

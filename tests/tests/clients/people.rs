@@ -6,6 +6,7 @@ use tests::{
     canary::{Needle, Search, format_leaks, random_alphanumeric},
     clients::{Daemon, Pages, Provider, Wrangler, create_certificate},
     process::{Fleet, FleetOptions, Ports, binary},
+    support::apps::{AppCluster, Person, assert_contains},
 };
 
 const DASHBOARD: &str = "https://secrets.example";
@@ -99,6 +100,51 @@ async fn sso_login_grants_roles_by_group_membership() {
         choice.text()
     );
     assert!(["rule=staff", r#"href="/tokens""#].iter().all(|link| choice.text().contains(link)), "{}", choice.text());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn approvers_are_told_apart_by_their_subjects() {
+    let cluster = AppCluster::start().await;
+    let provider = Provider::start(&cluster.dir.join("provider")).await;
+    cluster.add_environments(&["prod"]).await;
+    cluster.create_app("shop", "DB=first\n", "--environment prod").await;
+    cluster
+        .ok(&format!("issuer create company --url {} --client-id cinnabar --scope groups,email", provider.url))
+        .await;
+    cluster.ok(&format!("role grant operations admin@{}", cluster.account)).await;
+    cluster.ok("issuer rule create company/ops --claim groups=ops --member operations").await;
+
+    let shell = Provider::interactive_environment(&cluster.dir.join("home"));
+    let sign_in = async |device: &str, subject: &str| {
+        let person = cluster.connect(device, "").await;
+        let script = format!(
+            r#"printf '#!/bin/sh\nexec node {} visit "$1"\n' >browser && chmod +x browser
+            PERSON={subject} BROWSER=./browser CINNABAR_CONFIG={} {} login --oidc"#,
+            Provider::PROGRAM,
+            person.config.display(),
+            binary().display()
+        );
+        let run = shell.shell(&Wrangler::Old.call(), b"", &script).await;
+        assert_eq!(run.code, 0, "{run:?}");
+        person
+    };
+    let [laptop, phone] = [sign_in("laptop", "ana").await, sign_in("phone", "ana").await];
+    let [colleague, newcomer] = [sign_in("colleague", "ben").await, sign_in("newcomer", "cy").await];
+    cluster.ok("environment protect prod --approver ana@example.com,ben@example.com").await;
+
+    let propose = async |person: &Person, value| {
+        let printed = person.expect(0, value, "secret set shop/DB --propose").await;
+        format!("proposal approve {} --yes --wait", &printed.split_once("proposal approve ").unwrap().1[..10])
+    };
+    let approve = propose(&laptop, "second").await;
+    assert_contains(&phone.expect(4, "", &approve).await, &["is your own"]);
+    assert_contains(&newcomer.expect(4, "", &approve).await, &["not an approver"]);
+    colleague.ok(&approve).await;
+    assert_eq!(cluster.print_variables("shop", "", "DB").await.stdout, "second\n");
+
+    // The issuer vouches that this proposer is somebody else, so one approval is enough.
+    phone.ok(&propose(&newcomer, "third").await).await;
+    assert_eq!(cluster.print_variables("shop", "", "DB").await.stdout, "third\n");
 }
 
 /// Also covers signing in through a proxy, and after a key rotation.

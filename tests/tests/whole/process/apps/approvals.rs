@@ -1,10 +1,13 @@
 //! Protected environments, through the command line, the API and the dashboard.
 
 use client::Token;
+use serde_json::json;
 use tests::{
+    clients::Signer,
     process::{Fleet, FleetOptions, new_value},
     support::{
         apps::{AppCluster, Person, assert_contains},
+        holders::configure_rotator,
         restores::restore_node,
     },
 };
@@ -181,6 +184,49 @@ async fn one_proposal_brings_back_all_that_was_lost() {
     cluster.fleet.cli.ok(&["access", "offboard", "ben", "--yes"]).await;
     assert_contains(&ana.ok(&format!("proposal show {id}")).await, &["rejected by"]);
     assert_contains(&cluster.pipe("", "doctor").await.stdout, &["ben can no longer approve for prod"]);
+}
+
+/// Logs in with an issuer's JWT.
+async fn log_in(cluster: &AppCluster, signer: &Signer, name: &str, claims: serde_json::Value) -> Person {
+    let person = cluster.connect(name, "").await;
+    let audiences = cluster.json("issuer audiences").await;
+    let jwt = cluster.dir.join("jwt");
+    std::fs::write(&jwt, signer.sign(audiences["login"].as_str().unwrap(), &claims)).unwrap();
+    person.ok(&format!("login --oidc --id-token-file {}", jwt.display())).await;
+    person
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn listed_pipeline_and_rotator_do_not_wait() {
+    let team = Team::start(1).await;
+    let Team { cluster, ana, ben, .. } = &team;
+    let approve = async |id: String| ben.ok(&format!("proposal approve {id} --yes")).await;
+    let signer = Signer::register(&cluster.fleet.cli, "generic").await;
+    cluster.fleet.cli.ok(&["role", "grant", "ci", "super-administrator"]).await;
+    for rule in ["deploy", "tests"] {
+        let line = format!("issuer rule create generic/{rule} --claim sub={rule} --member ci");
+        cluster.fleet.cli.ok(&Vec::from_iter(line.split(' '))).await;
+    }
+    let listed = log_in(cluster, &signer, "listed", json!({ "sub": "deploy" })).await;
+    let other = log_in(cluster, &signer, "other", json!({ "sub": "tests" })).await;
+    listed.expect(4, "db-piped", "secret set shop/DB").await;
+
+    let rotator = cluster.json(&format!("token create rotator --grant rotator@{}/shop", cluster.account)).await;
+    let config = configure_rotator(cluster, &["shop/DB"], "{password}");
+    std::fs::write(cluster.dir.join("rotator.token"), rotator["token"].as_str().unwrap()).unwrap();
+    let protect = "environment protect prod --approver ana,ben --pipeline generic/deploy --rotator rotator --propose";
+    team.approve_twice(&find_id(&cluster.ok(protect).await)).await;
+
+    other.expect(4, "db-piped", "secret set shop/DB").await;
+    listed.expect(0, "db-piped", "secret set shop/DB --wait").await;
+    assert_eq!(team.read("DB").await, "db-piped\n");
+    assert_contains(&listed.expect(4, "", "environment protect prod --off").await, &["second person"]);
+
+    let id = propose(ana, "", "rotator enable shop/DB --every 30d --overlap 90m").await;
+    assert_contains(&approve(id).await, &["every 30 days, with an overlap of 90 min"]);
+    ana.ok("secret rotate shop/DB").await;
+    cluster.ok(&format!("rotator run --once --config {}", config.display())).await;
+    assert_ne!(team.read("DB").await, "db-piped\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
