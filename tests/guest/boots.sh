@@ -270,4 +270,25 @@ joining() {
     prints 'keeper systemd' curl --silent http://127.0.0.1:7501/readyz
 }
 
+notices() {
+    local receiver='http.createServer((request, response) => request.on("end", () => response.end()).pipe(process.stdout, { end: false }))'
+    install_package
+    follow_quick_start
+    step "the guide's unit posts to a chat"
+    (cd /etc/cinnabar && follow guides/notices.md 'token create')
+    cinnabar cluster ca export >/etc/cinnabar/notify-ca.pem
+    echo http://127.0.0.1:8065/hook >/etc/cinnabar/chat.url
+    sed -n '/^```ini/,/^```$/ { /^```/d; s/control-1:.*/secrets.example.com:7400/; p }' "$manual/guides/notices.md" \
+        >/etc/systemd/system/cinnabar-notify.service
+    follow guides/notices.md 'systemctl enable'
+    eventually prints 'following events' journalctl --unit cinnabar-notify
+
+    step "a notice outlasts the receiver's outage and a restart"
+    printf changed | cinnabar -q secret set shop/DATABASE_URL >/dev/null
+    eventually prints 'cannot deliver' journalctl --unit cinnabar-notify
+    systemctl restart cinnabar-notify
+    node --eval "$receiver.listen(8065, '127.0.0.1')" >/run/chat &
+    eventually grep -q DATABASE_URL /run/chat
+}
+
 "$BOOT"
