@@ -10,7 +10,7 @@ import { findViolations, openBrowser, signIn } from "./browser.mjs";
 /** Of several pages of one kind, the one with most of these names in its address has the most to show. */
 const FAVOURITES = ["/production", "/production/secrets", "/DATABASE_URL", "/shop", "/api"];
 /** The README shows this kind of page. */
-const COVER = "secret";
+const COVER = "apps";
 
 const [browserFolder, coverFile, ...firstWords] = process.argv.slice(2);
 
@@ -164,6 +164,8 @@ try {
     const link = execFileSync(process.env.CINNABAR_BINARY ?? "cinnabar", ["dashboard"], { stdio: "pipe" }).toString().trim();
     await signIn(page, link);
     const pages = await findPages(context, new URL(page.url()));
+    pages.set("apps-search", `${pages.get("apps")}?search=billing`).set("apps-search-variable", `${pages.get("apps")}?search=sepa`);
+    pages.set("people-person", `${pages.get("people")}?person=jonas@acme.example`);
     pages.set("store-search", `${pages.get("store")}?search=key`).set("sign-in", new URL("/sign-in", link).href);
     await showAll(pages);
     if (options.again) {

@@ -1,26 +1,30 @@
-// Does in Chromium what people do at the dashboard: `node walks.mjs WALK LINK`. The exit code is 0 if all goes as they expect.
+// Does in Chromium what people do at the dashboard: `node walks.mjs WALK LINK`.
 // `tests/tests/clients/dashboard.rs` starts the cluster, puts the values into the current folder, and reads them back at an edge.
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { readFileSync, readdirSync, writeFileSync } from "node:fs";
-import { join, resolve } from "node:path";
+import { join } from "node:path";
 
-import { findViolations, openBrowser, signIn } from "./browser.mjs";
+import { signIn } from "./browser.mjs";
+import {
+    accounts,
+    browserFolder,
+    button,
+    checkAccessibility,
+    context,
+    field,
+    follow,
+    leave,
+    link,
+    page,
+    problems,
+    radio,
+    run,
+    runAsColleague,
+    see,
+    signInLink,
+} from "./steps.mjs";
 
 /** @typedef {import("playwright-core").Locator} Locator */
-
-const [walk, signInLink] = process.argv.slice(2);
-const browserFolder = resolve("chromium");
-/** @type {string[]} */
-const problems = [];
-const { context, page } = await openBrowser(browserFolder, problems);
-
-const link = (/** @type {string} */ name) => page.getByRole("link", { name, exact: true }).first();
-const button = (/** @type {string} */ name) => page.getByRole("button", { name, exact: true }).first();
-const radio = (/** @type {string} */ name) => page.getByRole("radio", { name, exact: true });
-const field = (/** @type {string} */ name) => page.getByLabel(name, { exact: true });
-const accounts = page.getByRole("link", { name: /^Account / });
-const see = (/** @type {string | RegExp} */ text) => page.getByText(text).filter({ visible: true }).first().waitFor();
 
 /**
  * Checks the CLI command below the open form.
@@ -28,23 +32,6 @@ const see = (/** @type {string | RegExp} */ text) => page.getByText(text).filter
  */
 async function checkCommand(expected) {
     assert.equal(await page.locator("form footer code").filter({ visible: true }).textContent(), expected);
-}
-
-async function checkAccessibility() {
-    problems.push(...(await findViolations(page)).map((violation) => `${page.url()}: ${violation}`));
-}
-
-/**
- * Does something that leads to another page, and waits until that has loaded.
- * @param {() => Promise<unknown>} action
- */
-async function leave(action) {
-    await Promise.all([page.waitForEvent("load"), action()]);
-}
-
-/** @param {Locator[]} targets */
-async function follow(...targets) {
-    for (const target of targets) await leave(() => target.click());
 }
 
 /**
@@ -101,7 +88,7 @@ async function keyboard() {
     await page.keyboard.press("ArrowRight");
     await type(field("Name"), "TWO");
     await type(field("Value as text"), "grün");
-    await enter(button("Deploy"));
+    await enter(button("Create secret"), button("Deploy"));
     await see("Live on 1 of 1 edge");
 }
 
@@ -151,8 +138,9 @@ async function mouse() {
     await field("Name").fill("CRLF");
     await radio("File").check();
     await field("Value from a file").setInputFiles("CRLF");
-    const create = "cinnabar secret create default/CRLF --file CRLF --scope workers --account shop";
-    await checkCommand(`${create} && cinnabar worker bind shop LOGIN=default/CRLF --account shop`);
+    await checkCommand("cinnabar secret create default/CRLF --file CRLF --scope workers --account shop");
+    await follow(button("Create secret"));
+    await checkCommand("cinnabar worker bind shop LOGIN=default/CRLF --account shop");
     await follow(button("Save version"));
     await see("It receives no traffic until you deploy it");
     await follow(link("Deployments"));
@@ -280,6 +268,7 @@ async function provider() {
     await inDialog("Member").fill("operations");
     await follow(add);
     await see("member operations for 8h");
+    await see("Client id cinnabar, scopes openid groups");
     await checkAccessibility();
 
     await follow(button("Sign out"), link("Sign in with company"));
@@ -287,6 +276,7 @@ async function provider() {
     await page.getByPlaceholder("and password").fill("any");
     await follow(button("Sign-in"), button("Continue"));
     await page.getByRole("banner").getByText("reporter").waitFor();
+    await follow(button("Sign out"));
     // The page may ask for news between the end of its session and its own.
     assert.deepEqual(problems.splice(0).filter((problem) => !/\/live\?.* status of 401/.test(problem)), []);
 }
@@ -354,7 +344,7 @@ async function dailyWork() {
     await see("client_max_body_size");
     problems.push(...problems.splice(0).filter((problem) => !problem.includes("status of 413")));
 
-    await follow(link("Apps"), link("staging"));
+    await follow(link("Apps"), page.getByTitle("shop-staging"));
     await field("New value of TOKEN_0").fill(`${process.env.MARKER}-edited`);
     await field("New value of PORT").fill("9090");
     await button("Review 2 changes").click();
@@ -370,7 +360,7 @@ async function dailyWork() {
     await follow(button("Copy"), link("Scopes"));
     await field("Containers").check();
     await inspect("scopes");
-    await follow(button("Save"), link("Services"), link("worker/web"), link("Add"));
+    await follow(button("Save"), link("Services"), link("web"), link("Add"));
     await radio("Whole store").check();
     await inspect("bind");
     await follow(button("Add binding"), link("Secrets"));
@@ -383,7 +373,7 @@ async function dailyWork() {
     await field("Stages").fill("100%");
     await inspect("value");
     await follow(button("Save as plain"));
-    await see("Rollout started");
+    await see("with a rollout in stages");
     await inspect("variable");
     await follow(link("default"));
     await field("Select all").check();
@@ -391,17 +381,12 @@ async function dailyWork() {
     await field("Type default to confirm").fill("default");
     await inspect("delete");
     await button("Delete").click();
+    await see("this ends the rollout of PORT");
+    await button("Go ahead").click();
+    problems.push(...problems.splice(0).filter((problem) => !problem.includes("status of 409")));
     await see("web will no longer get PORT, TOKEN_1");
     await follow(link("Continue"));
     await see("No secrets yet");
-}
-
-/**
- * Runs a command as a colleague, and returns what it prints.
- * @param {string} line
- */
-function runAsColleague(line, input = "") {
-    return execFileSync(process.env.CINNABAR_BINARY ?? "", line.split(" "), { input, stdio: "pipe" }).toString();
 }
 
 /** @param {string} name */
@@ -416,7 +401,7 @@ async function draft() {
     await signIn(page, signInLink);
     await follow(accounts, link("shop"));
     await inspectBothThemes("home");
-    await follow(link("dev"));
+    await follow(page.getByTitle("shop-dev"));
     await inspectBothThemes("three");
 
     await field("New value of DB").fill("from-browser");
@@ -469,30 +454,22 @@ async function twoEditors() {
 
 async function manyVariables() {
     await follow(link("prod"), link("Variables"));
-    await field("New value of Token_299").fill("edited");
     await inspectBothThemes("many");
+    await field("Filter by name").fill("token_29");
+    await page.keyboard.press("Enter");
+    await field("New value of Token_299").fill("edited");
 
     // A filter does not hide a row of the draft.
-    await field("Filter by name").fill("token_15");
-    assert.equal(await page.locator("[data-variable]:visible").count(), 12);
+    await field("Filter by name").fill("token_291");
+    assert.equal(await page.locator("[data-variable]:visible").count(), 2);
     await button("Review 1 change").click();
     await follow(button("Save 1 change"));
 }
 
-const walks = {
+await run({
     guide: [keyboard, mouse],
     values: [values, clipboard, marker],
     provider: [provider],
     environments: [environments, dailyWork],
     editor: [draft, twoEditors, manyVariables],
-};
-
-try {
-    for (const part of walks[/** @type {keyof typeof walks} */ (walk)] ?? assert.fail("there is no such walk")) await part();
-    assert.deepEqual(problems, []);
-} catch (error) {
-    if (!page.isClosed()) console.error(`At ${page.url()}, after ${JSON.stringify(problems)}:\n${await page.locator("body").ariaSnapshot()}`);
-    throw error;
-} finally {
-    await context.close();
-}
+});

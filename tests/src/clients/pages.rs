@@ -1,6 +1,9 @@
 //! A plain HTTP client that fetches dashboard pages and submits forms, like a browser without JavaScript.
 
-use std::net::SocketAddr;
+use std::{
+    hash::{BuildHasher, RandomState},
+    net::SocketAddr,
+};
 
 use tokio::{
     io::{AsyncWriteExt, BufStream},
@@ -9,6 +12,7 @@ use tokio::{
 };
 
 use super::rest::{RESPONSE_TIMEOUT, RestResponse, read_response};
+use crate::support::apps::assert_contains;
 
 /// A dashboard session. Each request opens a new connection.
 #[derive(Clone)]
@@ -28,8 +32,12 @@ impl Pages {
 
     /// Submits the sign-in form with `token`.
     pub async fn sign_in(address: SocketAddr, origin: &str, token: &str) -> Self {
-        let signed_out = Self::unauthenticated(address, origin);
-        let response = signed_out.post("/sign-in", &[("token", token)]).await;
+        Self::unauthenticated(address, origin).start_session(&[("token", token)]).await
+    }
+
+    /// Submits the sign-in form with a `token` or a `code`.
+    pub async fn start_session(self, fields: &[(&str, &str)]) -> Self {
+        let response = self.post("/sign-in", fields).await;
         assert_eq!(response.status, 303, "{}", response.text());
 
         let cookie =
@@ -37,7 +45,7 @@ impl Pages {
         Self {
             base: response.header("location").expect("a first page").trim_end_matches('/').to_owned(),
             cookie,
-            ..signed_out
+            ..self
         }
     }
 
@@ -51,8 +59,34 @@ impl Pages {
         self.send("GET", path, &[("Host", self.host())], &[]).await
     }
 
+    /// Submits a form. Like every form on a page, it has a request id.
     pub async fn post(&self, path: &str, fields: &[(&str, &str)]) -> RestResponse {
-        self.send("POST", path, &[("Host", self.host()), ("Origin", &self.origin)], fields).await
+        let id = make_request_id();
+        let mut fields = fields.to_vec();
+        if !fields.iter().any(|(name, _)| *name == "request_id") {
+            fields.push(("request_id", &id));
+        }
+        self.send("POST", path, &[("Host", self.host()), ("Origin", &self.origin)], &fields).await
+    }
+
+    /// Submits a form that must stop at a question with all of `warnings`, and then goes ahead.
+    pub async fn post_past(&self, path: &str, fields: &[(&str, &str)], warnings: &[&str]) -> RestResponse {
+        let id = make_request_id();
+        let fields = &[fields, &[("request_id", &id)]].concat()[..];
+        let question = self.post(path, fields).await.text();
+        assert_contains(&question, &[&["Nothing is saved yet"], warnings].concat());
+        let accepted = Self::find_values(&question, "accepted").concat();
+        self.post(path, &[fields, &[("accepted", &accepted)]].concat()).await
+    }
+
+    /// Finds the values of a page's hidden fields and buttons with this name.
+    pub fn find_values(page: &str, name: &str) -> Vec<String> {
+        let start = format!("name=\"{name}\" value=\"");
+        let values = page.split(&start).skip(1).filter_map(|rest| rest.split('"').next());
+        let entities = [("&quot;", "\""), ("&#39;", "'"), ("&lt;", "<"), ("&gt;", ">"), ("&amp;", "&")];
+        values
+            .map(|value| entities.iter().fold(value.to_owned(), |text, (entity, plain)| text.replace(entity, plain)))
+            .collect()
     }
 
     pub fn host(&self) -> &str {
@@ -95,4 +129,8 @@ impl Pages {
             .expect("a response in time")
             .unwrap_or_else(|error| panic!("{method} {path}: {error}"))
     }
+}
+
+fn make_request_id() -> String {
+    format!("{:032x}", RandomState::new().hash_one(()))
 }

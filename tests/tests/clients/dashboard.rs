@@ -1,6 +1,8 @@
 //! Dashboard workflows in Chromium. The steps are in `tests/browser/walks.mjs`. These tests supply the values, and read
 //! them back from an edge.
 
+mod attempts;
+
 use std::fs;
 
 use tests::{
@@ -96,6 +98,9 @@ async fn heavy_dashboard_sso_login_works_in_browser() {
     let provider = Provider::start(&fleet.dir().join("provider")).await;
     fleet.cli.ok(&["role", "grant", "operations", "reporter"]).await;
     run_walkthrough(&fleet, &browser_programs(&fleet).with(&[("PROVIDER", &provider.url)]), "provider").await;
+
+    let tokens = fleet.cli.ok(&["token", "list"]).await.stdout;
+    assert!(!tokens.contains("operations"), "the login outlives its sign-out:\n{tokens}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

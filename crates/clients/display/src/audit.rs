@@ -74,6 +74,32 @@ pub fn describe_target(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> Strin
     if rollouts.is_empty() { object } else { format!("{object}: {}{at_least}", join_first(rollouts, ROLLOUTS_SHOWN)) }
 }
 
+/// Lists all that [`describe_target`] abbreviates, and why the request was rejected.
+pub fn list_details(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> Vec<String> {
+    let mut lines = Vec::from_iter(entry.calls.iter().map(|call| describe_call(call, shared)));
+    if lines.is_empty() {
+        lines.push(describe_object(entry, shared));
+    }
+    if entry.target.secret_names.len() > SECRETS_SHOWN {
+        lines.push(format!("secrets: {}", entry.target.secret_names.join(", ")));
+    }
+    lines.extend(entry.changes.iter().map(|change| format!("{}: {}", change.object, describe_effect(change))));
+    lines.extend(entry.target.rollouts.iter().chain(&entry.message).cloned());
+
+    let left_out = entry.calls_left_out + entry.changes_left_out;
+    lines.extend((left_out > 0).then(|| format!("{left_out} more were only counted")));
+    lines.push(format!("at {}, from {}", entry.time, entry.peer));
+    lines
+}
+
+fn describe_effect(AuditChangeLine { field, before, after, .. }: &AuditChangeLine) -> String {
+    match (before, after) {
+        (Some(before), Some(after)) => format!("{field} {before} -> {after}"),
+        (Some(before), None) => format!("{field} was {before}"),
+        (None, after) => format!("{field} {}", after.as_deref().unwrap_or_default()),
+    }
+}
+
 /// Describes each change as `field before -> after`. If the entry changed several objects, each is named once.
 fn describe_changes(entry: &AuditEntryLine, target: &str) -> Vec<String> {
     let has_one_object = entry.changes.iter().all(|change| change.object == entry.changes[0].object);
@@ -84,12 +110,8 @@ fn describe_changes(entry: &AuditEntryLine, target: &str) -> Vec<String> {
 
     let mut texts = Vec::new();
     let mut last_object = None;
-    for AuditChangeLine { object, field, before, after } in &entry.changes {
-        let effect = match (before, after) {
-            (Some(before), Some(after)) => format!("{field} {before} -> {after}"),
-            (Some(before), None) => format!("{field} was {before}"),
-            (None, after) => format!("{field} {}", after.as_deref().unwrap_or_default()),
-        };
+    for change in &entry.changes {
+        let (object, effect) = (&change.object, describe_effect(change));
         let is_repeated = last_object.replace(object) == Some(object);
         texts.push(if is_implied || is_repeated { effect } else { format!("{object}: {effect}") });
     }

@@ -10,7 +10,7 @@ pub const PRESETS: [&str; 4] = ["github", "gitlab", "kubernetes", "generic"];
 /// Parses `NAME=VALUE`. The value may contain `=`.
 pub fn read_claim(text: &str) -> Result<v1::Claim, &'static str> {
     let (name, value) = text.split_once('=').ok_or("specify the claim as NAME=VALUE, such as ref=refs/heads/main")?;
-    Ok(v1::Claim { name: name.to_owned(), value: value.to_owned() })
+    Ok(v1::Claim { name: name.trim().to_owned(), value: value.trim().to_owned() })
 }
 
 pub fn format_claims(claims: &[v1::Claim]) -> Vec<String> {

@@ -12,6 +12,7 @@ pub(crate) mod backups;
 pub(crate) mod bindings;
 pub(crate) mod browse;
 pub(crate) mod cluster;
+mod consent;
 mod consequences;
 pub(crate) mod consumers;
 mod cut_offs;

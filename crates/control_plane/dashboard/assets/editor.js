@@ -63,7 +63,7 @@ function applyFilter() {
 }
 
 /** @param {string} name */
-function addRow(name) {
+function addRow(name, isPlain = false) {
   const row = editor.querySelector("template")?.content.querySelector("tr")?.cloneNode(true);
   if (!(row instanceof HTMLTableRowElement)) return;
 
@@ -78,6 +78,7 @@ function addRow(name) {
 
   const nameField = /** @type {HTMLInputElement} */ (row.querySelector("input"));
   nameField.value = name;
+    if (isPlain) /** @type {HTMLElement | null} */ (row.querySelector("[type=checkbox]"))?.click();
   (name ? row.querySelector("textarea") : nameField)?.focus();
   markRow(row);
   updateBar();
@@ -153,5 +154,6 @@ addEventListener("beforeunload", (event) => {
 });
 
 applyFilter();
-const missingName = new URLSearchParams(location.search).get("add");
-if (missingName) addRow(missingName);
+const query = new URLSearchParams(location.search);
+const missingName = query.get("add");
+if (missingName) addRow(missingName, query.has("plain"));

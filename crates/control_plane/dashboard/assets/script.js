@@ -76,15 +76,23 @@ function renewRequestId(form) {
   if (field) field.value = [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
+/** The buttons of each form's last attempt. An answer to a question is sent together with them. */
+const pressed = /** @type {WeakMap<HTMLFormElement, HTMLButtonElement[]>} */ (new WeakMap());
+/** The fields of each form's previews that the user has edited. The next preview gets their input. */
+const edited = /** @type {WeakMap<HTMLFormElement, Set<HTMLInputElement>>} */ (new WeakMap());
+
 /**
  * @param {HTMLFormElement} form
  * @param {HTMLElement | null} button
  * @returns {Promise<void>}
  */
 async function submit(form, button) {
-  if (form.ariaBusy) return;
-  const fields = new FormData(form);
-  if (button instanceof HTMLButtonElement && button.name) fields.append(button.name, button.value);
+    if (form.ariaBusy) return;
+    const fields = new FormData(form);
+    const buttons = button?.matches("[data-again]") ? (pressed.get(form) ?? []) : [];
+    if (button instanceof HTMLButtonElement) buttons.push(button);
+    pressed.set(form, buttons);
+    for (const { name, value } of buttons) if (name) fields.append(name, value);
   // A value that was typed and then left for another source stays in the browser.
   for (const field of findAll(form, "[data-value]")) if (!field.offsetParent) fields.delete(field.getAttribute("name") ?? "");
   form.ariaBusy = "true";
@@ -96,7 +104,20 @@ async function submit(form, button) {
   form.ariaBusy = null;
   // A preview must be of what the form has now, because confirming it sends the form again.
   if (form.matches("[data-edited]") && answer.responseXML?.querySelector("[data-preview]")) return submit(form, null);
-  showOutcome(form, liftPart(answer));
+  // After an error, the preview keeps its input, and the button for another attempt.
+    const hasFailed = answer.status === 0 || answer.status >= 400;
+    const preview = hasFailed && buttons.some((button) => button.matches("[data-confirm]")) ? findAll(form, "[data-preview]") : [];
+    showOutcome(form, [...preview, ...liftPart(answer)]);
+}
+
+/** @param {HTMLFormElement} form */
+function restorePreviewInput(form) {
+    for (const old of edited.get(form) ?? []) {
+        for (const field of /** @type {HTMLInputElement[]} */ (findAll(form, `[data-preview] [name="${CSS.escape(old.name)}"]`))) {
+            if (field.type !== "checkbox") field.value = old.value;
+            else if (field.value === old.value) field.checked = old.checked;
+        }
+    }
 }
 
 /**
@@ -106,6 +127,7 @@ async function submit(form, button) {
 function showOutcome(form, parts) {
   const outcome = form.querySelector(".outcome");
   outcome?.replaceChildren(...parts);
+    restorePreviewInput(form);
   const dialog = outcome?.closest("dialog");
   if (dialog && !dialog.open) dialog.showModal();
   for (const field of findAll(form, "[aria-invalid]")) field.ariaInvalid = null;
@@ -114,9 +136,10 @@ function showOutcome(form, parts) {
   const wrong = findField(form, findAll(form, "[data-field]")[0]?.dataset.field ?? "");
   if (wrong) wrong.ariaInvalid = "true";
   wrong?.closest("[data-override]")?.removeAttribute("hidden");
-  outcome?.scrollIntoView({ block: "nearest" });
-  // In a review, a second Enter goes back instead of saving.
-  (wrong ?? findAll(form, ".review[open] > header button, .outcome button, .outcome [type=checkbox]")[0])?.focus();
+  wrong?.closest("details")?.setAttribute("open", "");
+    outcome?.lastElementChild?.scrollIntoView({ block: "nearest" });
+  // A second Enter must not confirm what the first one has asked.
+  (wrong ?? findAll(form, "[data-question]")[0] ?? findAll(form, ".review[open] > header button, .outcome button, .outcome [type=checkbox]")[0])?.focus();
 }
 
 /** @param {HTMLTextAreaElement} area */
@@ -221,24 +244,40 @@ async function poll(shown) {
   }
 }
 
-/** Loads this page again and again, and takes over the regions that change. It leaves alone what the visitor is using. */
+/**
+ * Whether replacing the region would disturb the visitor.
+ * @param {HTMLElement} region
+ */
+function isInUse(region) {
+    const selection = getSelection();
+    const isSelected = !selection?.isCollapsed && selection?.containsNode(region, true);
+    return isSelected || region.querySelector(":focus-visible, :active, dialog[open], [name=secrets]:checked");
+}
+
+/** Loads this page again and again, and takes over its changing regions. They change together, so that they show one state. */
 async function renewRegions() {
-  for (;;) {
-    await pauseAndWaitUntilVisible(RENEW_EVERY);
-    const answer = await send(location.pathname + location.search);
-    if (answer.status === 401) return location.reload();
-    for (const region of findAll(document, "[data-renewed]")) {
-      const fresh = answer.status === 200 ? answer.responseXML?.getElementById(region.id) : null;
-      region.classList.toggle("stale", !fresh);
-      const selection = getSelection();
-      if (!fresh || region.querySelector(":focus-visible, :active, dialog[open]") || (!selection?.isCollapsed && selection?.containsNode(region, true))) continue;
-      for (const details of fresh.querySelectorAll("details")) {
-        const before = document.getElementById(details.id);
-        if (before instanceof HTMLDetailsElement) details.open = before.open;
-      }
-      if (!fresh.isEqualNode(region)) region.replaceWith(fresh);
+    while (document.querySelector("[data-renewed]")) {
+        await pauseAndWaitUntilVisible(RENEW_EVERY);
+        const answer = await send(location.pathname + location.search);
+        if (answer.status === 401) return location.reload();
+        const regions = findAll(document, "[data-renewed]");
+        for (const region of regions) region.classList.toggle("stale", answer.status !== 200 && !region.matches("small"));
+        if (answer.status !== 200 || regions.some(isInUse)) continue;
+
+        for (const region of regions) {
+            const fresh = answer.responseXML?.getElementById(region.id);
+            // An editor is no region, because it holds the draft. Without a draft, it can follow too.
+            const hasSettled = !fresh?.matches("[data-renewed]") && document.querySelector("[data-editor]");
+            if (hasSettled && !document.querySelector("[data-bar]:not([hidden]), dialog[open]")) return location.reload();
+
+            for (const details of fresh?.querySelectorAll("details") ?? []) {
+                const before = document.getElementById(details.id);
+                if (before instanceof HTMLDetailsElement) details.open = before.open;
+            }
+            if (!fresh) region.remove();
+            else if (!fresh.isEqualNode(region)) region.replaceWith(fresh);
+        }
     }
-  }
 }
 
 /** Moves the code of a sign-in link from the address into the form. */
@@ -302,7 +341,7 @@ document.addEventListener("click", ({ target }) => {
   const area = button.closest(".field")?.querySelector("textarea");
   const dialog = document.getElementById(button.getAttribute("commandfor") ?? "");
   if (button.matches("[data-copy]")) void copy(button);
-  if (button.matches("[data-confirm]") && button.form) void submit(button.form, button);
+  if (button.matches("[data-confirm], [data-again]") && button.form) void submit(button.form, button);
   if (button.matches("[data-reveal]")) button.ariaPressed = String(button.ariaPressed !== "true");
   if (button.matches("[data-trim]") && area) {
     area.value = area.value.trim();
@@ -329,9 +368,14 @@ document.addEventListener("input", ({ target }) => {
   // A confirmation or a preview is of the text as it was.
   const override = findField(target.form, "verbatim");
   if (override && target.matches("[data-value]")) override.checked = false;
-  if (target.closest("[data-preview]")) return;
-  target.form.querySelector("[data-preview]")?.remove();
-  target.form.setAttribute("data-edited", "");
+  if (target instanceof HTMLInputElement && target.closest("[data-preview]")) {
+        return void edited.set(target.form, (edited.get(target.form) ?? new Set()).add(target));
+    }
+    // The note of a proposal changes nothing that a preview shows.
+    if (target.name === "note") return;
+    for (const outdated of findAll(target.form, "[data-preview], [data-question]")) outdated.remove();
+    target.form.setAttribute("data-edited", "");
+    if (target.closest("[data-resubmit]")) void submit(target.form, null);
 });
 
 document.addEventListener("keydown", (event) => {
@@ -352,4 +396,4 @@ addEventListener("hashchange", takeCode);
 takeCode();
 document.querySelectorAll("form").forEach(updateCommand);
 for (const shown of findAll(document, "[data-poll]")) void poll(shown);
-if (document.querySelector("[data-renewed]")) void renewRegions();
+void renewRegions();

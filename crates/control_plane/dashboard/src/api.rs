@@ -30,13 +30,22 @@ pub(crate) struct Api {
     authorization: Option<HeaderValue>,
     /// Set if changes become proposals.
     proposal_note: Option<String>,
+    /// The messages or reasons of the warnings that the user has seen. A change stops at any other.
+    accepted: Vec<String>,
     /// The node's warnings about the changes made through this client.
     warnings: Arc<Mutex<Vec<String>>>,
 }
 
 impl Api {
     pub(crate) fn new(operations: Router, peer: Option<Peer>) -> Self {
-        Self { operations, peer, authorization: None, proposal_note: None, warnings: Arc::default() }
+        Self {
+            operations,
+            peer,
+            authorization: None,
+            proposal_note: None,
+            accepted: Vec::new(),
+            warnings: Arc::default(),
+        }
     }
 
     /// Returns a client that sends `credential`, a session or token, with each call. The node validates it.
@@ -50,6 +59,10 @@ impl Api {
     /// Returns a client whose change fails with the reason `proposed`, once it is saved for approval.
     pub(crate) fn proposing(&self, note: String) -> Self {
         Self { proposal_note: Some(note), ..self.clone() }
+    }
+
+    pub(crate) fn accepting(&self, accepted: Vec<String>) -> Self {
+        Self { accepted, ..self.clone() }
     }
 
     pub(crate) const fn is_proposing(&self) -> bool {
@@ -69,11 +82,13 @@ impl Api {
             .body(Body::from(frame))
             .map_err(internal_error)?;
         request.headers_mut().extend(self.authorization.clone().map(|bearer| (header::AUTHORIZATION, bearer)));
+        let mut metadata = MetadataMap::new();
+        let accepted = self.accepted.join("\n");
+        metadata.insert_bin(wire::ACCEPTED_WARNINGS_METADATA, MetadataValue::from_bytes(accepted.as_bytes()));
         if let Some(note) = &self.proposal_note {
-            let mut metadata = MetadataMap::new();
             metadata.insert_bin(wire::PROPOSE_METADATA, MetadataValue::from_bytes(note.as_bytes()));
-            request.headers_mut().extend(metadata.into_headers());
         }
+        request.headers_mut().extend(metadata.into_headers());
         *request.extensions_mut() = self.make_extensions();
 
         let Ok(response) = self.operations.clone().oneshot(request).await;
@@ -93,8 +108,17 @@ impl Api {
         }
     }
 
+    /// Adds a part of a reply that the user must not miss.
+    pub(crate) fn warn(&self, message: String) {
+        self.warnings.lock().unwrap_or_else(PoisonError::into_inner).push(message);
+    }
+
     pub(crate) fn take_warnings(&self) -> Vec<String> {
         std::mem::take(&mut self.warnings.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn take_unseen_warnings(&self) -> Vec<String> {
+        self.take_warnings().into_iter().filter(|message| !self.accepted.contains(message)).collect()
     }
 
     pub(crate) async fn export_audit(

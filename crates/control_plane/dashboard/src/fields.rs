@@ -130,13 +130,6 @@ impl Fields {
     pub(crate) fn request_id(&self) -> String {
         self.text("request_id")
     }
-
-    /// Derives a second request id from the form's id, for forms that perform two writes. Resubmitting the form
-    /// produces the same id.
-    pub(crate) fn second_request_id(&self) -> String {
-        let first: Vec<u8> = types::from_hex(&self.request_id()).unwrap_or_default();
-        types::to_hex(&first.iter().map(|byte| !byte).collect::<Vec<_>>())
-    }
 }
 
 #[cfg(test)]

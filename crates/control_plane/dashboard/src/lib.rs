@@ -11,6 +11,8 @@
 //! | `routes` | maps each URL to a page and the permission it requires |
 //! | `request` | the request context: the user, their permissions and their input |
 //! | `pages` | one module for each group of pages |
+//! | `listing` | lists that can be searched and paged |
+//! | `problem` | errors and questions, in the words of the pages |
 //! | `ui` | the page layout and shared components |
 //!
 //! **Invariants**
@@ -19,9 +21,11 @@
 //! 2. Only a POST from the dashboard's own origin changes state. The one exception is the SSO callback, which requires
 //!    the cookie of the browser that started the sign-in.
 //! 3. Each form carries a request id, so submitting it is idempotent.
+//! 4. One submit is one write. The node stops it at any warning that the user has not seen, so no page predicts a result.
 
 mod api;
 mod fields;
+mod listing;
 mod pages;
 mod problem;
 mod request;

@@ -29,8 +29,3 @@ pub(crate) mod stores;
 pub(crate) mod tokens;
 pub(crate) mod variables;
 pub(crate) mod workers;
-
-/// Requests the first page, with the maximum page size.
-fn largest_page() -> Option<wire::v1::Page> {
-    Some(wire::v1::Page { size: wire::PAGE_MAX as u32, token: String::new() })
-}

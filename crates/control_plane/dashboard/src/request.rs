@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use wire::{ErrorKind, PublicError, rpc::Rpc, v1};
 
-use crate::{api::Api, fields::Fields, problem::Problem, site::Site};
+use crate::{api::Api, fields::Fields, pages::apps, problem::Problem, site::Site};
 
 pub(crate) type PageResult = Result<Response, Problem>;
 
@@ -26,7 +26,11 @@ pub(crate) struct PageRequest {
     pub(crate) who: v1::WhoAmIReply,
     /// The account named in the URL.
     pub(crate) account: Option<v1::Account>,
+    /// The app whose own store the URL names.
+    pub(crate) app: Option<v1::App>,
     pub(crate) last_account: String,
+    /// Whether the dashboard has made the session's login, so that nothing else uses it.
+    pub(crate) owns_login: bool,
     /// The operations that the user may perform in at least one account or store.
     allowed_anywhere: Vec<String>,
     /// The operations that the user may perform on the account or store named in the URL.
@@ -60,7 +64,9 @@ impl PageRequest {
             form: Fields::default(),
             who,
             account: None,
+            app: None,
             last_account,
+            owns_login: false,
             allowed_anywhere,
             allowed_here,
         })
@@ -76,9 +82,12 @@ impl PageRequest {
             self.account = Some(account);
             self.allowed_here = allowed_here;
         }
+        if self.params.has("store") && self.may::<v1::ListAppsRequest>() {
+            self.app = apps::find(self, apps::By::Store(self.store().store)).await?.pop();
+        }
 
         match needs {
-            Some(operation) => require_operation(operation, is_listed(&self.allowed_here.within, operation)),
+            Some(operation) => require(is_listed(&self.allowed_here.within, operation)),
             None => Ok(()),
         }
     }
@@ -107,11 +116,20 @@ impl PageRequest {
         is_listed(&self.allowed_anywhere, M::OPERATION)
     }
 
-    /// Returns false if the user has only store-level roles. The node then hides Workers, consumers and the quota.
+    /// Lists what the user may do in one store, for a page whose URL names none.
+    pub(crate) async fn list_allowed_in(&self, store: &str) -> Result<Allowed, Problem> {
+        let message = v1::ListAllowedRequest { account: self.account_id(), store: store.to_owned() };
+        Ok(Allowed(self.call(message).await?.operations))
+    }
+
+    /// Returns false if the user's roles are limited to stores, projects or environments. The node then hides Workers,
+    /// consumers and the quota.
     pub(crate) fn sees_whole_account(&self) -> bool {
-        let covers =
-            |account: &String| account.is_empty() || self.account.as_ref().is_none_or(|open| open.id == *account);
-        self.who.grants.iter().any(|grant| grant.store.is_empty() && covers(&grant.account))
+        let covers = |account: &String| {
+            account.is_empty() || self.account.as_ref().is_none_or(|open| [&open.id, &open.name].contains(&account))
+        };
+        let is_whole = |grant: &&v1::TokenGrant| grant.store.is_empty() && grant.describe_place().is_empty();
+        self.who.grants.iter().filter(is_whole).any(|grant| covers(&grant.account))
     }
 
     pub(crate) fn account_id(&self) -> String {
@@ -163,6 +181,11 @@ impl PageRequest {
         self.account_url(&format!("/stores/{}{rest}", encode(&self.params.text("store"))))
     }
 
+    /// Returns the URL of the current store's app, or else of the store.
+    pub(crate) fn app_or_store_url(&self) -> String {
+        self.app.as_ref().map_or_else(|| self.store_url(""), |app| apps::url_of(self, app))
+    }
+
     pub(crate) fn secret_url(&self, rest: &str) -> String {
         self.store_url(&format!("/secrets/{}{rest}", encode(&self.params.text("secret"))))
     }
@@ -207,6 +230,22 @@ impl PageRequest {
     }
 }
 
+/// The operations that the user may perform in a store.
+#[derive(Default)]
+pub(crate) struct Allowed(Vec<String>);
+
+impl Allowed {
+    pub(crate) fn may<M: Rpc>(&self) -> bool {
+        is_listed(&self.0, M::OPERATION)
+    }
+}
+
+/// Redirects after a write of values. Edges receive a staged value before they serve it, so the next page then shows the
+/// rollout instead of the propagation.
+pub(crate) fn finish_write(url: &str, notice: &str, reply: &v1::WriteSecretsReply) -> PageResult {
+    if reply.rollout.is_some() { finish(url, "staged", None) } else { finish(url, notice, reply.receipt) }
+}
+
 /// Redirects after a write. The next page shows the message that `notice` selects, and the write's propagation to the
 /// edges.
 pub(crate) fn finish(url: &str, notice: &str, receipt: Option<v1::Receipt>) -> PageResult {
@@ -234,22 +273,16 @@ pub(crate) fn quote(text: &str) -> String {
     if is_plain { text.to_owned() } else { format!("'{}'", types::escape_invisible(text).replace('\'', r"'\''")) }
 }
 
-pub(crate) fn require<M: Rpc>(is_allowed: bool) -> Result<(), Problem> {
-    require_operation(M::OPERATION, is_allowed)
-}
-
 fn is_listed(allowed: &[String], operation: &str) -> bool {
     allowed.iter().any(|name| name == operation)
 }
 
-fn require_operation(operation: &str, is_allowed: bool) -> Result<(), Problem> {
+pub(crate) fn require(is_allowed: bool) -> Result<(), Problem> {
     if is_allowed {
         return Ok(());
     }
 
-    let message =
-        format!("Your token does not allow this ({operation}). Ask a Super Administrator for a role that does.");
-    Err(Problem::new(ErrorKind::Denied, message))
+    Err(Problem::new(ErrorKind::Denied, "Your roles do not allow this. Ask a Super Administrator for one that does."))
 }
 
 #[cfg(test)]

@@ -16,12 +16,11 @@ use wire::ErrorKind;
 
 use crate::{
     fields::Fields,
-    pages::proposals::PROPOSE,
-    pages::sign_in,
-    problem::Problem,
-    request::{PageRequest, add_query},
+    pages::{proposals, sign_in},
+    problem::{ACCEPTED, PROPOSE, Problem},
+    request::{PageRequest, add_query, finish},
     routes::{Route, routes},
-    site::{ACCOUNT_COOKIE, SESSION_COOKIE, Site},
+    site::{ACCOUNT_COOKIE, OWN_LOGIN_MARK, SESSION_COOKIE, Site},
     ui::frame,
 };
 
@@ -107,6 +106,8 @@ async fn serve_page(site: Arc<Site>, route: &'static Route, params: RawPathParam
     let Some(session) = site.read_cookie(&head.headers, SESSION_COOKIE) else {
         return require_sign_in(&site, &head, &base);
     };
+    let (session, owns_login) =
+        session.strip_suffix(OWN_LOGIN_MARK).map_or((session, false), |session| (session, true));
     let api = site.open_api(&head.extensions).with_credential(session);
     let last_account = site.read_cookie(&head.headers, ACCOUNT_COOKIE).unwrap_or_default();
     let mut request = match PageRequest::begin(site.clone(), api, base.clone(), &head.uri, params, last_account).await {
@@ -117,6 +118,8 @@ async fn serve_page(site: Arc<Site>, route: &'static Route, params: RawPathParam
         Err(error) => return frame::reject_unauthenticated(&error.into()),
     };
 
+    request.owns_login = owns_login;
+
     // Authorize the request before reading its form, then run the page's handler.
     let handling = async {
         request.authorize(route.needs).await?;
@@ -126,7 +129,15 @@ async fn serve_page(site: Arc<Site>, route: &'static Route, params: RawPathParam
         if request.form.has(PROPOSE) {
             request.api = request.api.proposing(request.form.text("note"));
         }
-        frame::add_warnings(&request, (route.page)(&request).await?)
+        let accepted = request.form.all(ACCEPTED);
+        request.api = request.api.accepting(accepted.iter().flat_map(|text| text.lines()).map(str::to_owned).collect());
+
+        match (route.page)(&request).await {
+            Err(saved) if saved.reason() == wire::reason::PROPOSED => {
+                finish(&proposals::make_url(&request, saved.argument("proposal")), "proposed", None)
+            }
+            response => frame::add_warnings(&request, response?),
+        }
     };
     let mut response = handling.await.unwrap_or_else(|problem| frame::reject(&request, &problem));
 

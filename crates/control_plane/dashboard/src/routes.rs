@@ -59,9 +59,11 @@ static ROUTES: &[Route] = list_routes! {
     POST "/sign-out" => sign_in::sign_out;
     GET "/accounts" => accounts::list;
     POST "/accounts" needs CreateAccountRequest => accounts::create;
+    POST "/accounts/{account}/rename" needs EditAccountRequest => accounts::rename;
 
-    GET "/accounts/{account}" needs ListStoresRequest => apps::overview::open;
-    GET "/accounts/{account}/apps" needs ListAppsRequest => apps::overview::show;
+    GET "/accounts/{account}" needs ListStoresRequest => apps::home::open;
+    GET "/accounts/{account}/apps" needs ListAppsRequest => apps::home::show;
+    POST "/accounts/{account}/restore-app" needs UndeleteAppRequest => apps::deleted::restore;
     GET "/accounts/{account}/new-app" needs CreateAppWithValuesRequest => apps::create::show;
     POST "/accounts/{account}/new-app" needs CreateAppWithValuesRequest takes IMPORT_BYTES_MAX
         => apps::create::send;
@@ -78,6 +80,7 @@ static ROUTES: &[Route] = list_routes! {
     GET "/accounts/{account}/secrets" needs ListStoresRequest => stores::open;
     GET "/accounts/{account}/stores" needs ListStoresRequest => stores::list;
     POST "/accounts/{account}/stores" needs CreateStoreRequest => stores::create;
+    POST "/accounts/{account}/restore-store" needs UndeleteStoreRequest => stores::restore;
     GET "/accounts/{account}/compare" needs CompareManyStoresRequest => compare::show;
     GET "/accounts/{account}/stores/{store}/scopes" needs EditStoreRequest => stores::show_scopes;
     POST "/accounts/{account}/stores/{store}/scopes" needs EditStoreRequest => stores::set_scopes;
@@ -114,6 +117,7 @@ static ROUTES: &[Route] = list_routes! {
 
     GET "/accounts/{account}/rollouts" needs ListRolloutsRequest => rollouts::list;
     POST "/accounts/{account}/stores/{store}/secrets/{secret}/rollout" needs SteerRolloutRequest => rollouts::steer;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/retry" needs RetryRolloutRequest => rollouts::retry;
 
     GET "/accounts/{account}/services" needs ListConsumersRequest => services::list;
     POST "/accounts/{account}/services" needs CreateConsumerRequest => services::create;

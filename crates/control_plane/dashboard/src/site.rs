@@ -12,6 +12,8 @@ use wire::ErrorKind;
 use crate::{api::Api, problem::Problem};
 
 pub(crate) const SESSION_COOKIE: &str = "cinnabar-session";
+/// Ends the session cookie if the dashboard has made the login. One that the CLI has made must survive a sign-out.
+pub(crate) const OWN_LOGIN_MARK: &str = ".login";
 /// The cookie that remembers which account the user last opened. The navigation links lead to that account.
 pub(crate) const ACCOUNT_COOKIE: &str = "cinnabar-account";
 /// Holds the state of an SSO sign-in while the browser is at the provider.

@@ -198,6 +198,11 @@ pub(crate) fn day_of_read(millis: u64) -> Html {
     }
 }
 
+/// Drops the usual kind from a service's `KIND/NAME`, as the CLI does for apps.
+pub(crate) fn without_kind(consumer: &str) -> &str {
+    consumer.strip_prefix("worker/").unwrap_or(consumer)
+}
+
 /// Returns a prefix that is long enough for users to distinguish ids.
 pub(crate) fn short_id(id: &str) -> &str {
     id.get(..8).unwrap_or(id)

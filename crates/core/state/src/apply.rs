@@ -526,7 +526,7 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
             let new = operators::NewToken { token: *token, hash: *hash, expires: *expires };
             operators::create(view, &new, name, grants)
         }
-        CommandBody::RevokeOperatorToken { token } => operators::revoke(view, *token),
+        CommandBody::RevokeOperatorToken { token } => operators::revoke(view, identity, *token),
         CommandBody::SetQuota { account, quota } => stores::set_quota(view, *account, *quota),
         CommandBody::RaiseFeatureLevel { to } => nodes::raise_level(view, *to),
         CommandBody::Tick => Ok(ReplyBody::Ticked),
@@ -542,7 +542,12 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
         CommandBody::CreateMember { member, grants } => members::create(view, member, grants),
         CommandBody::DeleteMember { member } => members::delete(view, member),
         CommandBody::GrantRole { member, grant } => members::grant(view, member, grant, None),
-        CommandBody::GrantRoleUntil { member, grant, expires } => members::grant(view, member, grant, Some(*expires)),
+        CommandBody::GrantRoleUntil { member, grant, expires, creates_member } => {
+            if *creates_member && !view.has(key::Member { member: member.clone() }) {
+                members::create(view, member, &[])?;
+            }
+            members::grant(view, member, grant, Some(*expires))
+        }
         CommandBody::RevokeRole { member, grant } => members::revoke(view, member, grant),
         CommandBody::CreateToken { token, hash, holder, permission, reach, expires } => {
             let new = operators::NewToken { token: *token, hash: *hash, expires: *expires };
@@ -667,6 +672,7 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
             approval::proposals::reseal(view, *id, *replaces, content)
         }
         CommandBody::NoteDeadlines => deadlines::note(view),
+        CommandBody::NoteOffboarding { person, stores } => access::offboarded::note(view, person, stores),
         CommandBody::AbandonRequest => reject(Reason::RequestAbandoned),
         CommandBody::ResumeAccess => Ok(access::suspension::resume(view)),
         CommandBody::ReplaceRecoveryKey(new) => recovery_key::replace(view, identity, new),

@@ -223,6 +223,8 @@ features! {
     SeparateVersions: level 12;
     /// Environments can be protected by two-person approval, and deadlines are audited.
     Approval: level 12;
+    /// Revoking an operator token also ends the grace period of the tokens that it has replaced.
+    RevocationEndsGrace: level 12;
 }
 
 impl Feature {

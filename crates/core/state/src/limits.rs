@@ -91,6 +91,10 @@ pub const TOKENS_PER_MEMBER_MAX: usize = 64;
 pub const CREATORS_MAX: usize = 32;
 /// Maximum number of SSO users that are remembered. A new one replaces the one who signed in longest ago.
 pub const SSO_USERS_MAX: usize = 10_000;
+/// Maximum number of offboarded people whose stores are remembered. A new one replaces the oldest.
+pub const OFFBOARDED_MAX: usize = 200;
+/// Maximum number of stores that are remembered for one of them.
+pub const OFFBOARDED_STORES_MAX: usize = 2000;
 /// Maximum number of records that one command removes when it purges expired deleted secrets. A tick command runs every
 /// second, so even an idle cluster keeps purging.
 pub const DELETED_SWEPT_MAX: usize = 256;

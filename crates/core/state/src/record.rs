@@ -42,8 +42,8 @@ pub use approval::{
 pub use apps::{AppExtras, AppRecord, DeletedAppRecord, DeletedAppStore, DeletedConsumer};
 pub use control::{
     AuditHeadRecord, BackupInvalidationRecord, ConsumerUsageRecord, HeadRecord, JobKind, JobRecord, LastBackupRecord,
-    OperatorTokenRecord, OutcomeRecord, RequestAgeRecord, RequestExtras, RequestRecord, SecretOutcome, TotalsRecord,
-    UsageRecord,
+    OffboardedRecord, OperatorTokenRecord, OutcomeRecord, RequestAgeRecord, RequestExtras, RequestRecord,
+    SecretOutcome, TotalsRecord, UsageRecord,
 };
 pub use deleted::{DeletedRecord, DeletedStoreRecord, DeletedUseRecord, ReminderRecord, StoreDeletionRecord};
 pub use enrolment::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, RecoveryRecord, TrustRecord};

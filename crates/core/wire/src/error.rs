@@ -39,6 +39,9 @@ pub const WARNING_METADATA: &str = "cinnabar-warning";
 pub const EXPECT_EFFECTS_METADATA: &str = "cinnabar-expect-effects";
 /// Makes a change a proposal. The value is a note for the approvers.
 pub const PROPOSE_METADATA: &str = "cinnabar-propose-bin";
+/// The dashboard sends this with each call. A change then stops at any warning whose message or reason is not one of its
+/// lines.
+pub const ACCEPTED_WARNINGS_METADATA: &str = "cinnabar-accepted-warnings-bin";
 
 /// The longest message in bytes. It travels in a header, and all headers together have 16 KiB.
 const MESSAGE_BYTES_MAX: usize = 2048;

@@ -35,6 +35,8 @@ reasons! {
         "A reference in an imported file would use its default, although the store or its app has that variable.";
     PLAN_TRIES_NOTHING = "plan_tries_nothing" [] "No known reader could try the values that a plan would roll out.";
     PROPOSED = "proposed" [proposal, waiting_for] "As requested, the change was saved as a proposal, and not made.";
+    WARNINGS_NOT_ACCEPTED = "warnings_not_accepted" [warnings]
+        "Only in the dashboard: the change waits until the user has accepted its warnings, of which each is a line.";
     POSITION_LOST = "position_lost" [] "A restore has discarded the write at this position.";
     NODE_ON_HOLD = "node_on_hold" [] "The control node was restored, and has not taken over yet.";
     COMMITTED_NOT_LIVE = "committed_not_live" [position, edges_live, edges_known]
@@ -90,6 +92,8 @@ reasons! {
     VALUE_CONTAINS_SECRET = "value_contains_secret" [] "Warning: a value shows another secret to more people.";
     DELETION_IS_PERMANENT = "deletion_is_permanent" [] "Warning: the account has no room to keep some deleted secrets.";
     ROLLOUT_AFFECTED = "rollout_affected" [] "Warning: a rollout has started, and covers more or less than expected.";
+    ROLLOUT_ENDS = "rollout_ends" [] "Warning, only in the dashboard: a change ends a running rollout.";
+    ACCESS_LOST = "access_lost" [] "Warning, only in the dashboard: a store's new scopes cut off a binding to a secret.";
     PLAN_HAS_FAULT = "plan_has_fault" [] "Warning: a stage of a rollout tests nothing, or cannot finish by itself.";
     ACCESS_REMAINS = "access_remains" [] "Warning: a removed person or token has other access, or has created some.";
     JOIN_TOKEN_STILL_ADMITS = "join_token_still_admits" []

@@ -80,7 +80,7 @@ redacted_debug! { internal::JoinRequest {
 } }
 redacted_debug! { internal::HandOverRequest {
     cluster, from, to, operation, message as Length, token as Length, peer, request, within_ms, first_try,
-    request_content as Length, proposal_note
+    request_content as Length, proposal_note, accepted_warnings
 } }
 
 #[cfg(test)]

@@ -220,7 +220,7 @@ async fn dashboard_sessions_and_bindings_are_consistent_across_nodes() {
     .await;
 }
 
-/// Covers a form that was only partly applied, and a form whose page is out of date.
+/// Covers forms whose page is out of date.
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_forms_are_safe_to_resubmit() {
     let fleet = start(1, 0, None).await;
@@ -233,19 +233,12 @@ async fn dashboard_forms_are_safe_to_resubmit() {
         "opening a page creates nothing"
     );
 
-    // The form creates the secret but fails to bind it. Resubmitting it completes the binding.
     let bind = account_path("/consumers/worker/later/bind");
-    let form = [("variable", "KEY"), ("store", "default"), ("target", "new"), ("name", "NEW"), ("value", "one")];
-    let partial = pages.post(&bind, &form).await.text();
-    assert!(
-        partial.contains("binding it failed") && partial.contains(r#"name="created" value="default/NEW "#),
-        "{partial}"
-    );
     assert_eq!(pages.post(&account_path("/services"), &[("kind", "worker"), ("name", "later")]).await.status, 303);
-    let shown = operator.client.show_secret(v1::ShowSecretRequest { secret: Some(operator.secret("NEW")) }).await;
-    let created = format!("default/NEW {}", shown.unwrap().etag);
-    let again = [&form[..], &[("created", &created)]].concat();
-    assert_eq!(pages.post(&bind, &again).await.status, 303);
+    for step in [[("target", "new"), ("name", "NEW")], [("target", "existing"), ("secret", "NEW")]] {
+        let form = [&step[..], &[("variable", "KEY"), ("store", "default"), ("value", "one")]].concat();
+        assert_eq!(pages.post(&bind, &form).await.status, 303);
+    }
 
     // A confirmation is valid only for the bindings that its preview showed.
     let id =

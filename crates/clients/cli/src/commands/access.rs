@@ -53,13 +53,21 @@ pub(super) struct ReviewJson {
     hidden: u32,
     nodes: u32,
     stores: Vec<String>,
+    former_stores: Vec<String>,
     unknown_creators: u32,
 }
 
 impl From<v1::ListAccessReply> for ReviewJson {
     fn from(review: v1::ListAccessReply) -> Self {
-        let v1::ListAccessReply { entries, hidden, nodes, stores, unknown_creators, .. } = review;
-        Self { entries: entries.into_iter().map(EntryJson::from).collect(), hidden, nodes, stores, unknown_creators }
+        let v1::ListAccessReply { entries, hidden, nodes, stores, former_stores, unknown_creators, .. } = review;
+        Self {
+            entries: entries.into_iter().map(EntryJson::from).collect(),
+            hidden,
+            nodes,
+            stores,
+            former_stores,
+            unknown_creators,
+        }
     }
 }
 
@@ -101,6 +109,9 @@ async fn list(session: &Session, client: &Client, target: AccessTarget) -> Resul
         }
         print_by_relation(out, &review.entries)?;
         print_stores(out, "Stores whose values they can read", &review.stores)?;
+        if let Some(former) = display::access::describe_former_stores(&review) {
+            out.line(&escape_invisible(&former))?;
+        }
     } else {
         print_table(out, &review.entries)?;
         out.line("")?;
@@ -136,7 +147,6 @@ async fn offboard(
         ));
     }
 
-    // Print the stores now, because they cannot be listed once the access is gone.
     let out = session.out;
     let preview = if out.is_json() { out.text_on_stderr() } else { out };
     if !(out.is_json() && yes) {

@@ -36,13 +36,20 @@ impl From<v1::Binding> for BindingRow {
             format!("{}/{}", binding.store_name, binding.secret_name)
         };
 
+        let advice = match binding.missing_scope.as_str() {
+            "" => binding.exclusion.as_ref().map(describe_exclusion),
+            scope => Some(format!(
+                "{target} lacks the scope {scope}, so it is denied. To allow it: `cinnabar secret edit {target} --add-scope {scope}`"
+            )),
+        };
+
         Self {
             consumer: format_consumer(binding.consumer_kind, &binding.consumer_name),
             name: binding.name,
             target,
             target_id: if is_store { binding.store_id } else { binding.secret_id },
             dangling: binding.target_deleted,
-            advice: binding.exclusion.as_ref().map(describe_exclusion),
+            advice,
             excluded_secrets: binding.exclusion.map_or(0, |exclusion| exclusion.inheriting + exclusion.own),
             created: format_time(binding.created_ms),
         }

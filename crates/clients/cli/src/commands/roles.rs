@@ -1,6 +1,6 @@
 //! Runs `role`, which manages members and their roles.
 
-use cli_core::{Failure, Global, Output, RoleCommand, Session, fetch_all_pages};
+use cli_core::{Failure, Output, RoleCommand, Session, fetch_all_pages};
 use client::Client;
 use display::{format_time, or_dash};
 use serde::Serialize;
@@ -160,10 +160,10 @@ async fn grant_role(
     let is_in_home = |known: &v1::RoleMember| {
         member.account.is_empty() || [&known.account_id, &known.account_name].contains(&&member.account)
     };
-    let may_exist = members.iter().any(|known| known.name == member.name && is_in_home(known));
+    let may_exist = members.iter().any(|known| is_named(known, &member.name) && is_in_home(known));
 
     // Nobody has a token of a new member, so its role would run out unused.
-    let namesakes = Vec::from_iter(members.iter().filter(|known| known.name == member.name));
+    let namesakes = Vec::from_iter(members.iter().filter(|known| is_named(known, &member.name)));
     if let [only] = namesakes[..]
         && lifetime_ms > 0
         && member.account.is_empty()
@@ -178,19 +178,15 @@ async fn grant_role(
         lifetime_ms,
         ..Default::default()
     };
-    // A member without roles needs no approval.
-    let creator = match session.global.propose {
-        Some(_) if lifetime_ms > 0 => &Session::new(&Global { propose: None, ..session.global.clone() }).control()?,
-        _ => client,
-    };
     let create = async || {
-        // A member cannot be created with a role that expires.
-        let roles = Vec::from_iter((lifetime_ms == 0).then_some(role));
-        let created = creator
-            .create_member(v1::CreateMemberRequest { member: Some(member), roles, ..Default::default() })
-            .await?;
+        let created = if lifetime_ms == 0 {
+            let roles = vec![role];
+            client.create_member(v1::CreateMemberRequest { member: Some(member), roles, ..Default::default() }).await?
+        } else {
+            client.grant_role(v1::GrantRoleRequest { create_member: true, ..grant.clone() }).await?
+        };
         session.out.say("created a new member: issue it a token with `cinnabar token create --member`");
-        if lifetime_ms == 0 { Ok(created) } else { client.grant_role(grant.clone()).await }
+        Ok::<_, client::ClientError>(created)
     };
 
     // The list may be outdated, or its match may have another home, so each call falls back to the other.
@@ -209,6 +205,10 @@ async fn grant_role(
     let member = reply.member.unwrap_or_default();
     warn_of_namesakes(session, &member, &members);
     MemberRow::new(session.out, member).print(session)
+}
+
+fn is_named(member: &v1::RoleMember, name: &str) -> bool {
+    member.name == name || name.contains('@') && member.name.eq_ignore_ascii_case(name)
 }
 
 async fn fetch_members(client: &Client, account: &str) -> Result<Vec<v1::RoleMember>, client::ClientError> {

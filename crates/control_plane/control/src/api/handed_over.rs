@@ -39,7 +39,13 @@ pub(crate) async fn take_over(core: &Arc<Core>, request: HandOverRequest) -> Res
         state::Origin { peer: format!("{} via node:{}", request.peer, request.from), request: request.request };
     let call = Call::handed_over(core, token, origin, Duration::from_millis(u64::from(request.within_ms)));
     let request_content = Some(Zeroizing::new(request.request_content)).filter(|content| !content.is_empty());
-    let call = Call { first_try: request.first_try, request_content, proposal_note: request.proposal_note, ..call };
+    let call = Call {
+        first_try: request.first_try,
+        request_content,
+        proposal_note: request.proposal_note,
+        accepted_warnings: request.accepted_warnings,
+        ..call
+    };
     let trace = call.trace.clone();
 
     // The encoded message is wiped once it is decoded. The operation that seals the value wipes the decoded one.

@@ -90,11 +90,11 @@ fn group_apps(state: &State, account: AccountId) -> Result<Projects, RecordError
     Ok(projects.into_values().chain(others).collect())
 }
 
-fn name_environment(app: &AppRecord) -> &str {
+pub(crate) fn name_environment(app: &AppRecord) -> &str {
     app.environment.as_ref().map_or("", |environment| environment.as_str())
 }
 
-fn rank_environment(name: &str) -> usize {
+pub(crate) fn rank_environment(name: &str) -> usize {
     let name = name.to_ascii_lowercase();
     if name.starts_with("prod") {
         return STAGES.len() + 1;

@@ -211,6 +211,7 @@ async fn try_each_node(
             message: content.to_vec(),
             request_content: call.request_content.as_deref().cloned().unwrap_or_default(),
             proposal_note: call.proposal_note.clone(),
+            accepted_warnings: call.accepted_warnings.clone(),
             token: token.to_vec(),
             peer: call.origin.peer.clone(),
             request: call.origin.request.clone(),

@@ -11,8 +11,8 @@ use wire::{
 };
 
 use super::{
-    compute_expiry, page_token, parse_page,
-    tokens::{GrantTarget, check_name_not_reserved, show_grant, show_reach},
+    compute_expiry, issuers, page_token, parse_page,
+    tokens::{self, GrantTarget, check_name_not_reserved, show_grant, show_reach},
 };
 use crate::{
     core::Core,
@@ -52,6 +52,16 @@ impl MemberTarget {
         };
         let member = MemberRef { account, name: self.name.clone() };
         caller.require(member.home())?;
+
+        // Two spellings of an address would give one person two members.
+        if member.name.as_str().contains('@') && state.member(&member)?.is_none() {
+            let is_same = |known: &MemberRef| {
+                known.account == account && known.name.as_str().eq_ignore_ascii_case(member.name.as_str())
+            };
+            if let Some((known, _)) = state.members(account, None, 1, is_same)?.items.pop() {
+                return Ok(known);
+            }
+        }
         Ok(member)
     }
 }
@@ -195,8 +205,15 @@ pub(crate) fn plan_grant(planning: Planning<'_>, message: v1::GrantRoleRequest) 
 
     let member = target.resolve(state, caller)?;
     let grant = role.resolve(state, caller, member.home())?;
+    let creates_member = message.create_member && state.member(&member)?.is_none();
+    if creates_member {
+        parse::new_principal("member.name", member.name.to_string())?;
+        check_name_not_reserved(caller, &member.name)?;
+    }
+
     Ok(match compute_expiry("lifetime_ms", now, message.lifetime_ms)? {
-        Some(expires) => CommandBody::GrantRoleUntil { member, grant, expires }.into(),
+        Some(expires) => CommandBody::GrantRoleUntil { member, grant, expires, creates_member }.into(),
+        None if creates_member => CommandBody::CreateMember { member, grants: vec![grant] }.into(),
         None => CommandBody::GrantRole { member, grant }.into(),
     })
 }
@@ -263,17 +280,18 @@ async fn allowed(
     let outer = scope.clone().unwrap_or(GrantScope::Cluster);
     let granted = caller.grants().iter().map(|grant| grant.scope.clone());
     let nested: Vec<_> = granted.filter(|inner| outer.covers(inner)).chain([outer.clone()]).collect();
-    let within = list_allowed_operations(caller, &nested);
+    let is_login = caller.token_id().map(|token| state.is_login(token)).transpose()? == Some(true);
+    let within = list_allowed_operations(caller, is_login, &nested);
 
     let operations = match scope {
-        Some(scope) => list_allowed_operations(caller, &[scope]),
+        Some(scope) => list_allowed_operations(caller, is_login, &[scope]),
         None => within.clone(),
     };
     Ok(v1::ListAllowedReply { operations, within })
 }
 
 /// Returns the sorted names of the operations that the caller may run in at least one of `scopes`.
-fn list_allowed_operations(caller: &Caller, scopes: &[GrantScope]) -> Vec<String> {
+fn list_allowed_operations(caller: &Caller, is_login: bool, scopes: &[GrantScope]) -> Vec<String> {
     let is_met = |need| match need {
         Need::Of(right) => scopes.iter().any(|scope| caller.may(right, scope.clone())),
         Need::OfSeen(see, change) => {
@@ -286,6 +304,15 @@ fn list_allowed_operations(caller: &Caller, scopes: &[GrantScope]) -> Vec<String
 
     let mut names: Vec<_> =
         rpcs().filter(|(_, declared)| is_met(declared.need)).map(|(_, declared)| declared.name.to_owned()).collect();
+    // What these make would outlive a login.
+    let lasting = [
+        tokens::CREATE.name(),
+        tokens::ROLL.name(),
+        issuers::CREATE.name(),
+        issuers::EDIT.name(),
+        issuers::CREATE_RULE.name(),
+    ];
+    names.retain(|name| !is_login || !lasting.contains(&name.as_str()));
     names.sort();
     names
 }

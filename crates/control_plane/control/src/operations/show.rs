@@ -381,9 +381,18 @@ pub(crate) fn binding(
 ) -> Result<v1::Binding, ApiError> {
     let store_id = record.target.store();
     let store = state.store(store_id)?;
+    let mut missing_scope = String::new();
     let (secret_id, secret_name, is_deleted) = match &record.target {
         BindingTarget::Secret { secret, name, .. } => {
             let found = state.secret(store_id, *secret)?;
+            if found
+                .as_ref()
+                .map(|found| state.scopes_of(found))
+                .transpose()?
+                .is_some_and(|all| !all.admits(consumer.kind))
+            {
+                missing_scope = types::Scope::of_kind(consumer.kind).to_string();
+            }
             (secret.to_string(), name.to_string(), found.is_none())
         }
         BindingTarget::Store { .. } => (String::new(), String::new(), store.is_none()),
@@ -401,6 +410,7 @@ pub(crate) fn binding(
         created_ms: record.created.get(),
         target_deleted: is_deleted,
         exclusion: None,
+        missing_scope,
     })
 }
 

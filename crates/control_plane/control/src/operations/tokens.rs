@@ -256,6 +256,7 @@ fn show_token(state: &State, caller: &Caller, operator: &Operator) -> Result<v1:
         reach: reach.collect::<Result<_, _>>()?,
         ownership: Some(show_ownership(&ownership)),
         uses_read_grants: state.uses_read_grants(token.token_id)?,
+        is_login: state.is_login(token.token_id)?,
     })
 }
 

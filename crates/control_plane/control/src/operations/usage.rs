@@ -143,7 +143,8 @@ async fn preview_secret_change(
     let removed = before.without(after);
 
     let tag = state.tag_lost_access(secret.store.id, &[(secret.id, removed)]);
-    let lost = find_lost_access(state, secret.store.id, removed, std::iter::once(Ok((secret.id, secret.record))))?;
+    let lost =
+        find_lost_access(state, Some(secret.store.id), removed, std::iter::once(Ok((secret.id, secret.record))))?;
     Ok(v1::LostAccess { tag, ..lost })
 }
 
@@ -159,14 +160,20 @@ async fn preview_store_edit(
     let after = parse::store_scopes("scopes", &message.scopes)?;
     let (state, store) =
         core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
-    let removed = state.scopes_of_store(store)?.without(after);
+    run_scan(move || find_lost_by_store_scopes(&state, store, after, true)).await
+}
 
-    run_scan(move || {
-        let follows_store = |(_, record): &(SecretId, SecretRecord)| record.scopes == SecretScopes::OfStore;
-        let inheriting = each_secret(&state, store).filter(|secret| secret.as_ref().map_or(true, follows_store));
-        find_lost_access(&state, store, removed, inheriting)
-    })
-    .await
+/// Finds the bindings that lose access if a store has only these scopes.
+pub(super) fn find_lost_by_store_scopes(
+    state: &State,
+    store: StoreId,
+    scopes: ScopeSet,
+    with_store_bindings: bool,
+) -> Result<v1::LostAccess, ApiError> {
+    let removed = state.scopes_of_store(store)?.without(scopes);
+    let follows_store = |(_, record): &(SecretId, SecretRecord)| record.scopes == SecretScopes::OfStore;
+    let inheriting = each_secret(state, store).filter(|secret| secret.as_ref().map_or(true, follows_store));
+    find_lost_access(state, with_store_bindings.then_some(store), removed, inheriting)
 }
 
 type FoundSecret = Result<(SecretId, SecretRecord), ApiError>;
@@ -175,10 +182,10 @@ pub(super) fn each_secret(state: &State, store: StoreId) -> impl Iterator<Item =
     state::read_all_pages(move |after| state.secrets(store, after, PAGE_MAX)).map(|secret| secret.into_api())
 }
 
-/// Finds the bindings that lose access if each of these secrets loses the scopes `removed`.
+/// Finds the bindings to these secrets, or to `store`, that lose access if each secret loses the scopes `removed`.
 fn find_lost_access(
     state: &State,
-    store: StoreId,
+    store: Option<StoreId>,
     removed: ScopeSet,
     secrets: impl Iterator<Item = FoundSecret>,
 ) -> Result<v1::LostAccess, ApiError> {
@@ -194,7 +201,7 @@ fn find_lost_access(
     };
 
     // The bindings to the store are the same for every secret, so they are read only once.
-    let (store_count, store_first) = find_affected(BoundTo::Store(store));
+    let (store_count, store_first) = store.map(BoundTo::Store).map(find_affected).unwrap_or_default();
     for secret in secrets {
         let (id, record) = secret?;
         let (count, first) = find_affected(BoundTo::Secret(id));

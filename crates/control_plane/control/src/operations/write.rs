@@ -34,6 +34,7 @@ use crate::{
     error::{self, ApiError, IntoApi, convert_check_result},
     keys,
     operations::{
+        consent,
         consequences::Consequences,
         planning::{Planned, Planning},
         proposals,
@@ -115,7 +116,7 @@ pub(crate) async fn commit_translated<T: Send, P: Into<PlannedCommand>>(
 fn needs_abandoning(error: &ApiError) -> bool {
     matches!(error.kind, ErrorKind::NotFound | ErrorKind::AlreadyExists | ErrorKind::Precondition)
         && error.retry_after.is_none()
-        && error.reason != wire::reason::PROPOSED
+        && ![wire::reason::PROPOSED, wire::reason::WARNINGS_NOT_ACCEPTED].contains(&error.reason.as_str())
 }
 
 /// Makes a rejection final, unless `apply` has stored it. Returns false if another attempt has been decided meanwhile.
@@ -351,6 +352,10 @@ pub(super) async fn dry_run(
         let warnings = consequences.for_dry_run().warn(core, call, state, Some((&reply, &after))).await?;
         call.lock_trace().warnings.extend(warnings);
     }
+    if call.accepted_warnings.is_some() {
+        let warnings = consent::list_disruptions(state, &after, &command.body).await?;
+        call.lock_trace().warnings.extend(warnings);
+    }
     Ok((reply, after))
 }
 
@@ -394,6 +399,10 @@ impl Core {
             }
 
             crate::cluster::hold::check_write(self, body.kind())?;
+            if call.accepted_warnings.is_some() {
+                let planned = PlannedCommand { body: body.clone(), modifiers: modifiers.clone() };
+                Box::pin(consent::check(self, call, principal, planned)).await?;
+            }
             let mut modifiers = [call.modifiers.clone(), modifiers].concat();
             modifiers.extend(call.read_expected_effects()?);
             let state = self.state_at_level_for(principal, &body, &modifiers).await?;

@@ -87,6 +87,8 @@ pub(crate) struct Call {
     pub(crate) expected_effects: Option<HeaderValue>,
     /// Set if the caller wants its change to become a proposal. See [`wire::PROPOSE_METADATA`].
     pub(crate) proposal_note: Option<String>,
+    /// Set if a person must see the warnings of a change before it is made. See [`wire::ACCEPTED_WARNINGS_METADATA`].
+    pub(crate) accepted_warnings: Option<String>,
 }
 
 #[derive(Clone)]
@@ -140,6 +142,7 @@ impl Call {
             modifiers: Vec::new(),
             expected_effects: None,
             proposal_note: None,
+            accepted_warnings: None,
         }
     }
 
@@ -147,7 +150,7 @@ impl Call {
         let deadline = read_timeout(headers).map(|timeout| core.clock.monotonic().saturating_add(timeout));
         let expected_effects = headers.get(wire::EXPECT_EFFECTS_METADATA).cloned();
         let authorization = headers.get(http::header::AUTHORIZATION).cloned();
-        let proposal_note = read_proposal_note(headers);
+        let proposal_note = read_text(headers, wire::PROPOSE_METADATA);
         Self { deadline, expected_effects, authorization, proposal_note, ..Self::from_headers(core, headers, peer) }
     }
 
@@ -160,7 +163,9 @@ impl Call {
             None => read_token(headers).unwrap_or(Credential::None),
         };
 
-        let mut call = Self { credential, browser: Some(browser), ..Self::from_grpc(core, headers, peer) };
+        let accepted_warnings = read_text(headers, wire::ACCEPTED_WARNINGS_METADATA);
+        let mut call =
+            Self { credential, browser: Some(browser), accepted_warnings, ..Self::from_grpc(core, headers, peer) };
         call.origin.peer += " via dashboard";
         call
     }
@@ -283,12 +288,11 @@ fn read_timeout(headers: &HeaderMap) -> Option<Duration> {
     Some(timeout - (timeout / 10).min(RESPONSE_MARGIN_MAX))
 }
 
-/// A note that cannot be read must not turn a proposal into a change, so it counts as empty.
-fn read_proposal_note(headers: &HeaderMap) -> Option<String> {
-    let note = headers.get(wire::PROPOSE_METADATA)?.clone();
-    let name = http::HeaderName::from_static(wire::PROPOSE_METADATA);
-    let metadata = tonic::metadata::MetadataMap::from_headers([(name, note)].into_iter().collect());
-    let bytes = metadata.get_bin(wire::PROPOSE_METADATA).and_then(|note| note.to_bytes().ok());
+/// Reads binary metadata. A note that cannot be read must not turn a proposal into a change, so such text counts as empty.
+fn read_text(headers: &HeaderMap, name: &'static str) -> Option<String> {
+    let header = (http::HeaderName::from_static(name), headers.get(name)?.clone());
+    let metadata = tonic::metadata::MetadataMap::from_headers([header].into_iter().collect());
+    let bytes = metadata.get_bin(name).and_then(|text| text.to_bytes().ok());
     Some(String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned())
 }
 

@@ -1,10 +1,11 @@
 //! Lists accounts. Also redirects URLs without an account to the account that the user last opened.
 
 use axum::response::{IntoResponse, Redirect};
-use maud::html;
+use maud::{Html, html};
 use wire::v1;
 
 use crate::{
+    listing::{self, Listing},
     problem::Problem,
     request::{PageRequest, PageResult, finish},
     ui::{
@@ -61,26 +62,18 @@ pub(crate) async fn fetch_all(request: &PageRequest) -> Result<Vec<v1::Account>,
         return Ok(Vec::new());
     }
 
-    let mut accounts = Vec::new();
-    let mut page = super::largest_page();
-    while let Some(v1::Page { size, .. }) = page {
-        let reply = request.call(v1::ListAccountsRequest { page }).await?;
-        accounts.extend(reply.accounts);
-        page = display::non_empty(reply.next_page).map(|token| v1::Page { size, token });
-    }
+    let mut accounts = listing::fetch_all(request, v1::ListAccountsRequest::default()).await?;
 
     accounts.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(accounts)
 }
 
 pub(crate) async fn list(request: &PageRequest) -> PageResult {
-    let reply = if request.may::<v1::ListStoresRequest>() {
-        request.call(v1::ListAccountsRequest { page: request.select_page() }).await?
-    } else {
-        Default::default()
-    };
+    let accounts =
+        Listing::select(request, fetch_all(request).await?, |account| format!("{} {}", account.name, account.id));
 
     let create = html! {
+        (listing::render_search(request, "Search accounts"))
         @if request.may::<v1::CreateAccountRequest>() {
             @let name = html! { (input("Name", "name").required().autofocus()) };
             @let form = Form::from_template(request.url("/accounts"), "cinnabar account create {name}");
@@ -89,13 +82,14 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     };
 
     let rows = html! {
-        @for account in &reply.accounts {
+        @for account in &accounts.items {
             tr {
                 td {
                     a.name href=(request.url(&format!("/accounts/{}", account.id))) { (ui::user_text(&account.name)) }
                 }
                 td.wide { code { (account.id) } (ui::copy_button("the id")) }
                 td { (ui::when(account.created_ms)) }
+                td.buttons { @if request.may::<v1::EditAccountRequest>() { (render_rename(request, account)) } }
             }
         }
     };
@@ -108,15 +102,25 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
 
     let page = Page::new(request, Section::None, "Accounts").actions(create);
     page.command("cinnabar account list".to_owned()).show(html! {
-        div.card {
-            @if reply.accounts.is_empty() {
-                (ui::empty("No accounts", advice, html! {}))
-            } @else {
-                (ui::table(&["Name", "~Id", "Created"], rows))
-            }
-            (ui::pager::by_token(request, &reply.next_page))
-        }
+        div.card { (accounts.render(&["Name", "~Id", "Created", ""], rows, ui::empty("No accounts", advice, html! {}))) }
     })
+}
+
+fn render_rename(request: &PageRequest, account: &v1::Account) -> Html {
+    let command = format!("cinnabar account edit {} --name {{name}}", account.id);
+    let form = Form::from_template(request.url(&format!("/accounts/{}/rename", account.id)), command);
+    let name =
+        input("New name", "name").hint("Commands and files that use the old name must then use this one.").required();
+    let title = format!("Rename {}", types::escape_invisible(&account.name));
+    form.dialog("Rename", "small quiet", &title, html! { (name) }, submit("Rename"))
+}
+
+pub(crate) async fn rename(request: &PageRequest) -> PageResult {
+    let (name, request_id) = (Some(request.form.text("name")), request.form.request_id());
+    request
+        .call(v1::EditAccountRequest { account: request.account_id(), name, request_id, default_domain: None })
+        .await?;
+    finish(&request.url("/accounts"), "saved", None)
 }
 
 pub(crate) async fn create(request: &PageRequest) -> PageResult {

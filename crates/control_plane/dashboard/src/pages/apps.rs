@@ -1,20 +1,22 @@
 //! Apps: the home page that groups them by project, the page of one app, and the form that creates one.
 
 pub(crate) mod create;
+pub(crate) mod deleted;
 pub(crate) mod detail;
 pub(crate) mod draft;
 pub(crate) mod history;
-pub(crate) mod overview;
+pub(crate) mod home;
+mod project;
 pub(super) mod review;
 mod values;
 
 use maud::{Html, html};
-pub(super) use wire::internal::find_apps_request::By;
+pub(crate) use wire::internal::find_apps_request::By;
 use wire::{internal::FindAppsRequest, v1};
 
 use crate::{
     problem::Problem,
-    request::{PageRequest, encode},
+    request::{Allowed, PageRequest, encode},
     ui::{
         self, Tone,
         form::input,
@@ -26,8 +28,12 @@ use crate::{
 pub(super) const LABELS: &str = "[ --project {project}][ --environment {environment}]";
 
 /// Returns the matching apps that the user may see, without the counts of their variables.
-async fn find(request: &PageRequest, by: By) -> Result<Vec<v1::App>, Problem> {
+pub(crate) async fn find(request: &PageRequest, by: By) -> Result<Vec<v1::App>, Problem> {
     Ok(request.call(FindAppsRequest { account: request.account_id(), by: Some(by) }).await?.apps)
+}
+
+async fn list_allowed(request: &PageRequest, app: &v1::App) -> Result<Allowed, Problem> {
+    if app.store_name.is_empty() { Ok(Allowed::default()) } else { request.list_allowed_in(&app.store_id).await }
 }
 
 /// Names an app among those of its project: by its environment, if that tells it from the others.
@@ -49,21 +55,11 @@ fn render_views(request: &PageRequest) -> Html {
     ui::tabs("Views", &views)
 }
 
-/// Returns the URL of the first app that matches, if there is one.
-pub(super) async fn find_url(request: &PageRequest, by: By) -> Option<String> {
-    // The page works without the link, and reports its own errors.
-    find(request, by).await.ok()?.first().map(|app| url_of(request, app))
-}
-
-pub(super) async fn link_matching(request: &PageRequest, by: By) -> Html {
-    html! { @if let Some(url) = find_url(request, by).await { a.button href=(url) { "Open app" } } }
-}
-
-fn name_of(app: &v1::App) -> String {
+pub(crate) fn name_of(app: &v1::App) -> String {
     display::apps::name_app(&app.consumer.clone().unwrap_or_default())
 }
 
-fn url_of(request: &PageRequest, app: &v1::App) -> String {
+pub(crate) fn url_of(request: &PageRequest, app: &v1::App) -> String {
     let consumer = app.consumer.clone().unwrap_or_default();
     request.account_url(&format!("/apps/{}", display::format_consumer(consumer.kind, &encode(&consumer.name))))
 }
@@ -74,7 +70,7 @@ fn make_url(request: &PageRequest, rest: &str) -> String {
     request.account_url(&format!("/apps/{}/{}{rest}", part("kind"), part("name")))
 }
 
-fn begin_page(request: &PageRequest, title: impl Into<String>) -> Page<'_> {
+pub(crate) fn begin_page(request: &PageRequest, title: impl Into<String>) -> Page<'_> {
     Page::new(request, Section::Apps, title).breadcrumb("Apps", request.account_url("/apps"))
 }
 

@@ -2,7 +2,7 @@
 
 use audit_file::{AuditEntryLine, AuditLine};
 use axum::{BoxError, body::Body, response::IntoResponse};
-use display::audit::{describe_caller, describe_target, find_shared_names, parse_past_time};
+use display::audit::{describe_caller, describe_target, find_shared_names, list_details, parse_past_time};
 use http::header;
 use maud::{Html, html};
 use tonic::Streaming;
@@ -156,9 +156,26 @@ fn describe_command(request: &PageRequest) -> String {
     command
 }
 
+/// A summary has only the first few parts of an entry. `secret` is the name or id that the user has filtered by.
+fn put_first_what_matters(entry: &mut AuditEntryLine, secret: &str) {
+    entry.calls.sort_by_key(|call| call.refusal.is_none());
+    let target = &mut entry.target;
+    let found =
+        target.secret_ids.iter().zip(&target.secret_names).position(|(id, name)| id == secret || name == secret);
+    if let Some(index) = found {
+        target.secret_ids.swap(0, index);
+        target.secret_names.swap(0, index);
+        let ending = format!("/{}", target.secret_names[0]);
+        entry.changes.sort_by_key(|change| !change.object.ends_with(&ending));
+    }
+}
+
 fn render_entries(request: &PageRequest, page: v1::ListAuditReply) -> Html {
     let times: Vec<_> = page.entries.iter().map(|entry| entry.time_ms).collect();
-    let entries: Vec<_> = page.entries.into_iter().map(AuditEntryLine::from).collect();
+    let mut entries: Vec<_> = page.entries.into_iter().map(AuditEntryLine::from).collect();
+    for entry in &mut entries {
+        put_first_what_matters(entry, request.query.text("secret").rsplit('/').next().unwrap_or_default());
+    }
     let shared = find_shared_names(&entries);
 
     let rows = html! {
@@ -168,7 +185,12 @@ fn render_entries(request: &PageRequest, page: v1::ListAuditReply) -> Html {
                 td.main.top {
                     span.name title=(entry.action) { (label_action(&entry.action)) } " "
                     @if let Some(rejection) = &entry.refusal { (ui::badge(Tone::Bad, format!("Refused: {rejection}"))) }
-                    small { (ui::user_text(&describe_target(entry, &shared))) }
+                    @let refused = entry.calls.iter().filter(|call| call.refusal.is_some()).map(|call| call.count).sum::<u64>();
+                    @if refused > 0 { (ui::badge(Tone::Bad, format!("{refused} refused"))) }
+                    details.entry {
+                        summary { (ui::user_text(&ui::shorten(&describe_target(entry, &shared)))) }
+                        ul { @for line in list_details(entry, &shared) { li { (ui::user_text(&line)) } } }
+                    }
                 }
                 td { (ui::user_text(&describe_caller(&entry.principal, &shared))) }
                 td.wide.faint { (ui::user_text(&entry.peer)) }

@@ -1,4 +1,4 @@
-//! The form that adds a binding to a consumer or a deployed worker. It takes an existing secret, or creates one first.
+//! The form that adds a binding to a consumer or a deployed worker. It can also create the secret, in a step of its own.
 
 use maud::{Html, html};
 use types::{BindingName, ConsumerKind, Scope};
@@ -18,7 +18,7 @@ use crate::{
     ui,
     ui::{
         Tone,
-        command_template::{ACCOUNT, COMMENT, VALUE},
+        command_template::{COMMENT, VALUE},
         form::{Form, checkbox, input, select, submit, switch},
         frame::show_part,
         value::value_fields,
@@ -53,23 +53,17 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         let note = workers::warn_if_undeployed(&worker, &versions);
         (worker.name, make_url(request, "/settings"), "worker bind", workers::render_deploy_buttons(), note)
     } else {
-        (
-            consumers::name(request),
-            make_url(request, ""),
-            "consumer bind[{replace=yes} --replace]",
-            submit("Add binding"),
-            html! {},
-        )
+        (consumers::name(request), make_url(request, ""), "consumer bind", submit("Add binding"), html! {})
     };
 
     let scope = find_scope(request);
-    let create = format!(
-        "[secret create {{store}}/{{name|NAME}}]{VALUE}{COMMENT}[{{target=new}} --scope {scope}{ACCOUNT} && cinnabar ]"
+    let command = format!(
+        "[secret create {{store}}/{{name|NAME}}]{VALUE}{COMMENT}[{{target=new}} --scope {scope}]\
+         [{{target=existing}}{command} {{service}} {{variable|VARIABLE}}={{store}}/{{secret|NAME}}]\
+         [{{target=store}}{command} {{service}} --store {{store}}]"
     );
-    let target = "[{target=existing}{variable|VARIABLE}={store}/{secret|NAME}][{variable|VARIABLE}={store}/{name|NAME}]\
-        [{target=store}--store {store}]";
-    let command = format!("{create}{command} {{service}} {target}");
-    let form = Form::in_account(request, make_url(request, "/bind"), &command).with("service", &service);
+    let form = Form::in_account(request, make_url(request, "/bind"), &(command + "[{replace=yes} --replace]"))
+        .with("service", &service);
     let page = begin_page(request, "Add binding")
         .breadcrumb(service, back.clone())
         .lead(html! { "Bind a secret from the Secrets Store." });
@@ -95,7 +89,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let new = html! {
         (input("Name", "name").placeholder("STRIPE_KEY"))
         (value_fields(false))
-        (input("Comment", "comment").hint(&format!("The secret gets the permission scope {}.", find_scope(request))))
+        (input("Comment", "comment"))
     };
 
     let mut tabs = vec![("existing", "Existing secret", existing)];
@@ -105,8 +99,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     if !is_worker(request) {
         let whole = html! {
             p.hint {
-                "The service reads every secret in the store that has the scope " (scope)
-                ", under its own name. No variable name is needed."
+                "The service reads the store's secrets under their own names. No variable name is needed."
             }
         };
         tabs.push(("store", "Whole store", whole));
@@ -124,6 +117,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         }
         (switch("Secret name", "target", "existing", &tabs))
     };
+    let buttons = html! { span.actions data-binds { (buttons) } button.primary data-creates { "Create secret" } };
     page.show(form.card(fields, buttons, &back))
 }
 
@@ -171,69 +165,42 @@ async fn render_choices(request: &PageRequest, store: &str, search: &str, scope:
 pub(crate) async fn add(request: &PageRequest) -> PageResult {
     let form = &request.form;
     let store = form.text("store");
-    let creates = form.text("target") == "new";
-    let secret = form.text(if creates { "name" } else { "secret" });
-
-    // Creating the secret and binding it are separate writes. If the binding fails, the hidden field `created` records
-    // the secret's path and etag. Resubmitting the form then replaces its value, which may have been corrected.
-    let path = format!("{store}/{secret} ");
-    let mut etag = form.text("created").strip_prefix(&path).filter(|_| creates).map(str::to_owned);
-    let steps = async {
-        let variable = check_binding(request).await?;
-        if creates {
-            let store_ref = v1::StoreRef { account: request.account_id(), store: store.clone() };
-            let scopes = vec![find_scope(request).to_owned()];
-            let written = secret_forms::create_in(request, store_ref, scopes, etag.clone()).await?;
-            etag = written.secrets.into_iter().next().map(|secret| secret.etag);
-        } else if secret.is_empty() && form.text("target") != "store" {
-            return Err(Problem::invalid("secret", "Choose a secret."));
-        }
-
-        let name_conflict =
-            Problem::new(ErrorKind::AlreadyExists, format!("The service already has a binding named {variable}."))
-                .at_field("variable");
-        match bind(request, variable, v1::SecretRef { account: request.account_id(), store, secret }).await {
-            Err(problem) if problem.kind == name_conflict.kind => {
-                Err(name_conflict.with_offer(checkbox("Replace that binding", "replace", "yes", false)))
-            }
-            bound => bound,
-        }
+    let is_whole_store = match form.text("target").as_str() {
+        "new" => return create_secret(request, &store).await,
+        target => target == "store",
     };
 
-    match (steps.await, etag) {
-        (Err(problem), Some(etag)) => {
-            // An undecided request keeps its id, so it must be sent again as it was.
-            let created = if problem.is_undecided() { form.text("created") } else { path + &etag };
-            let retry_hint =
-                html! { p { "Submit the form again to bind it." } input type="hidden" name="created" value=(created); };
-            Err(problem.after("The secret was created, but binding it failed.").with_offer(retry_hint))
+    let name =
+        display::non_empty(form.text("variable")).or_else(|| is_whole_store.then(|| types::name_store_binding(&store)));
+    let name = name.ok_or_else(|| Problem::invalid("variable", "Enter a variable name."))?;
+    BindingName::new(name.as_str())
+        .map_err(|error| Problem::invalid("variable", format!("Variable name: {error}.")))?;
+    if !is_whole_store && !form.has("secret") {
+        return Err(Problem::invalid("secret", "Choose a secret."));
+    }
+
+    let taken = format!("The service already has a binding named {name}.");
+    match bind(request, name, v1::SecretRef { account: request.account_id(), store, secret: form.text("secret") }).await
+    {
+        Err(problem) if problem.kind == ErrorKind::AlreadyExists => {
+            let offer = checkbox("Replace that binding", "replace", "yes", false);
+            Err(Problem::new(problem.kind, taken).at_field("variable").with_offer(offer))
         }
-        (response, _) => response,
+        bound => bound,
     }
 }
 
-/// Checks for common mistakes before a secret is created, and returns the variable's name.
-async fn check_binding(request: &PageRequest) -> Result<String, Problem> {
-    let reject = |error| Problem::invalid("variable", ui::capitalise(&format!("{error}.")));
-    let store_binding =
-        (request.form.text("target") == "store").then(|| types::name_store_binding(&request.form.text("store")));
-    let variable =
-        BindingName::new(display::non_empty(request.form.text("variable")).or(store_binding).unwrap_or_default())
-            .map_err(reject)?
-            .as_str()
-            .to_owned();
-
-    if is_worker(request) && request.form.text("target") == "new" && !request.form.has("save_version") {
-        let (worker, versions) = workers::fetch(request).await?;
-        if !workers::is_newest_deployed(&worker, &versions) {
-            return Err(workers::reject_deploy());
-        }
-    }
-    Ok(variable)
+/// Returns to the form, with the new secret selected.
+async fn create_secret(request: &PageRequest, store: &str) -> PageResult {
+    secret_forms::create_in(request, request.store_named(store), vec![find_scope(request).to_owned()]).await?;
+    let [variable, name] = ["variable", "name"].map(|field| request.form.text(field));
+    let variable = BindingName::new(variable.as_str()).map_or("", |_| &variable);
+    let form = add_query(&make_url(request, "/bind"), &[("store", store), ("search", &name), ("variable", variable)]);
+    finish(&form, "created-for-binding", None)
 }
 
 async fn bind(request: &PageRequest, name: String, secret: v1::SecretRef) -> PageResult {
-    let request_id = request.form.second_request_id();
+    let request_id = request.form.request_id();
     if is_worker(request) && !request.form.has("replace") {
         let worker = workers::worker_ref(request);
         let deploy = !request.form.has("save_version");

@@ -7,7 +7,7 @@ use wire::v1;
 use super::{selection, stores, variables};
 use crate::{
     problem::Problem,
-    request::{PageRequest, PageResult, ROWS, encode, quote},
+    request::{PageRequest, PageResult, ROWS, add_query, encode, quote},
     ui,
     ui::{
         Tone,
@@ -74,6 +74,7 @@ async fn render_names(request: &PageRequest, stores: &[String], only_missing: bo
     let rows = html! {
         @for row in &reply.names {
             @let name = &row.name;
+            @let is_plain = row.versions.iter().zip(&values).all(|(version, plain)| *version == 0 || plain.contains_key(name));
             tr {
                 td.main.top.selectable[offers_copy] {
                     @if offers_copy && row.is_missing_somewhere() { (selection::render_checkbox(name)) }
@@ -85,7 +86,7 @@ async fn render_names(request: &PageRequest, stores: &[String], only_missing: bo
                         @if row.is_shared_in(index) {
                             (ui::badge(Tone::Plain, "Shared"))
                         } @else {
-                            (render_cell(request, store, name, *version > 0, values[index].get(name)))
+                            (render_cell(request, store, name, *version > 0, values[index].get(name), is_plain))
                         }
                     }
                 }
@@ -112,9 +113,17 @@ async fn render_names(request: &PageRequest, stores: &[String], only_missing: bo
     Ok(if offers_copy { form.wrap(&html! { (bar) (table) }) } else { table })
 }
 
-fn render_cell(request: &PageRequest, store: &str, name: &str, is_set: bool, value: Option<&Vec<u8>>) -> Html {
+fn render_cell(
+    request: &PageRequest,
+    store: &str,
+    name: &str,
+    is_set: bool,
+    value: Option<&Vec<u8>>,
+    is_plain: bool,
+) -> Html {
     let create = if request.may_within::<v1::WriteSecretsRequest>() {
-        Some(request.account_url(&format!("/stores/{}/new?name={name}", encode(store))))
+        let url = request.account_url(&format!("/stores/{}/new", encode(store)));
+        Some(add_query(&url, &[("name", name), ("plain", if is_plain { "yes" } else { "" })]))
     } else {
         None
     };

@@ -4,10 +4,14 @@ use display::access::{describe_creator, describe_last_use};
 use maud::{Html, html};
 use wire::v1;
 
-use super::services::{begin_page, make_url, refer_to_consumer};
+use super::{
+    apps,
+    services::{begin_page, make_url, refer_to_consumer},
+};
 use crate::{
+    listing::{self, Listing},
     problem::Problem,
-    request::{PageRequest, PageResult, finish, quote},
+    request::{Allowed, PageRequest, PageResult, finish, quote},
     ui,
     ui::{
         Tone,
@@ -21,32 +25,44 @@ pub(crate) fn consumer_ref(request: &PageRequest) -> Result<Option<v1::ConsumerR
 }
 
 pub(crate) fn name(request: &PageRequest) -> String {
-    format!("{}/{}", request.params.text("kind"), request.params.text("name"))
+    ui::without_kind(&format!("{}/{}", request.params.text("kind"), request.params.text("name"))).to_owned()
 }
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let consumer = consumer_ref(request)?;
     let name = name(request);
-    let message = v1::ListBindingsRequest {
-        account: request.account_id(),
-        consumer: consumer.clone(),
-        page: request.select_page(),
-    };
-    let bindings = request.call(message).await?;
+    let message = v1::ListBindingsRequest { account: request.account_id(), consumer: consumer.clone(), page: None };
+    let describe = |binding: &v1::Binding| format!("{} {}/{}", binding.name, binding.store_name, binding.secret_name);
+    let bindings = Listing::fetch(request, message, describe).await?;
     // A role for another app's store, or for a shared store, shows only the bindings.
-    let tokens = match request.api.call(v1::ListConsumerTokensRequest { consumer }).await {
-        Ok(reply) => Some(reply.tokens),
-        Err(error) if error.kind == wire::ErrorKind::Denied => None,
-        Err(error) => return Err(error.into()),
+    let tokens = match request.call(v1::ListConsumerTokensRequest { consumer: consumer.clone() }).await {
+        Ok(v1::ListConsumerTokensReply { mut tokens }) => {
+            tokens.sort_by(|one, other| (&one.name, one.created_ms).cmp(&(&other.name, other.created_ms)));
+            Some(tokens)
+        }
+        Err(problem) if problem.kind != wire::ErrorKind::Denied => return Err(problem),
+        Err(problem) if bindings.items.is_empty() && !request.query.has("search") => {
+            return Err(Problem::new(problem.kind, "Your roles do not cover this service."));
+        }
+        Err(_) => None,
     };
 
-    let add = super::binding::render_add_button(request, request.may_within::<v1::BindRequest>());
-    let this_consumer = super::apps::By::Consumer(consumer_ref(request)?.unwrap_or_default());
-    let open_app = super::apps::link_matching(request, this_consumer).await;
+    let app = apps::find(request, apps::By::Consumer(consumer.unwrap_or_default())).await?.pop();
+    // An app's own store decides who manages it. The Deployer of a shared store may only bind that.
+    let allowed = match app.as_ref().filter(|app| !app.store_name.is_empty()) {
+        Some(app) => Some(request.list_allowed_in(&app.store_id).await?),
+        None => None,
+    };
+    let may_bind = allowed.as_ref().map_or(request.may_within::<v1::BindRequest>(), Allowed::may::<v1::BindRequest>);
+    let may_issue = may_bind && request.may_within::<v1::CreateConsumerTokenRequest>();
+    let add = html! {
+        (listing::render_search(request, "Search bindings"))
+        (super::binding::render_add_button(request, may_bind))
+    };
     let actions = html! {
-        (open_app)
+
         @if request.may::<v1::ListAccessRequest>() { a.button href=(make_url(request, "/access")) { "Who has access" } }
-        @if request.may::<v1::DeleteConsumerRequest>() {
+        @if request.may::<v1::DeleteConsumerRequest>() && app.is_none() {
             @let form = Form::new(make_url(request, "/delete"), request.command(format!("consumer delete {name}")));
             @let text = html! {
                 p {
@@ -58,15 +74,22 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         }
     };
 
-    begin_page(request, &name).actions(actions).command(request.command(format!("consumer bindings {name}"))).show(
-        html! {
-            (ui::card("Bindings", add, render_bindings(request, &bindings)))
-            @if !bindings.bindings.is_empty() { (ui::card("Run it", html! {}, render_commands(request, &name))) }
-            @if let Some(tokens) = tokens {
-                (ui::card("Tokens", render_new_token(request), render_tokens(request, &tokens)))
-            }
-        },
-    )
+    let page = match &app {
+        Some(app) => apps::begin_page(request, "Bindings and tokens").breadcrumb(&name, apps::url_of(request, app)),
+        None => begin_page(request, &name),
+    };
+    page.actions(actions).command(request.command(format!("consumer bindings {name}"))).show(html! {
+        @if tokens.is_none() { (ui::callout(Tone::Plain, html! { p { "Only the bindings to your stores are shown." } })) }
+        (ui::card("Bindings", add, render_bindings(request, &bindings, may_bind)))
+        @if !bindings.items.is_empty() { (ui::card("Run it", html! {}, render_commands(request, &name))) }
+        @if let Some(tokens) = tokens {
+            (ui::card("Tokens", render_new_token(request, may_issue), render_tokens(request, &tokens, may_issue)))
+        }
+    })
+}
+
+pub(super) fn render_denial(scope: &str) -> Html {
+    ui::badge(Tone::Bad, format!("Denied: it lacks the scope {scope}"))
 }
 
 pub(super) fn render_commands(request: &PageRequest, name: &str) -> Html {
@@ -81,13 +104,9 @@ pub(super) fn render_commands(request: &PageRequest, name: &str) -> Html {
     }
 }
 
-fn render_bindings(request: &PageRequest, reply: &v1::ListBindingsReply) -> Html {
-    if reply.bindings.is_empty() {
-        return ui::empty("No bindings yet", "Add one to give this service a secret under a variable name.", html! {});
-    }
-
+fn render_bindings(request: &PageRequest, listing: &Listing<v1::Binding>, may_unbind: bool) -> Html {
     let rows = html! {
-        @for binding in &reply.bindings {
+        @for binding in &listing.items {
             tr {
                 td.top { span.name.mono { (binding.name) } }
                 td.main {
@@ -106,11 +125,12 @@ fn render_bindings(request: &PageRequest, reply: &v1::ListBindingsReply) -> Html
                         a href=(request.url_of_secret(&binding.store_name, &binding.secret_name)) {
                             (binding.store_name) "/" (binding.secret_name)
                         }
+                        @if !binding.missing_scope.is_empty() { " " (render_denial(&binding.missing_scope)) }
                     }
                 }
                 td.wide { (ui::when(binding.created_ms)) }
                 td.buttons {
-                    @if request.may_within::<v1::UnbindRequest>() {
+                    @if may_unbind {
                         @let command =
                             request.command(format!("consumer unbind {} {}", name(request), quote(&binding.name)));
                         @let form = Form::new(make_url(request, "/unbind"), command).with("variable", &binding.name);
@@ -122,13 +142,11 @@ fn render_bindings(request: &PageRequest, reply: &v1::ListBindingsReply) -> Html
         }
     };
 
-    html! {
-        (ui::table(&["Binding name", "Secret or store", "~Added", ""], rows))
-        (ui::pager::by_token(request, &reply.next_page))
-    }
+    let empty = ui::empty("No bindings yet", "Add one to give this service a secret under a variable name.", html! {});
+    listing.render(&["Binding name", "Secret or store", "~Added", ""], rows, empty)
 }
 
-fn render_new_token(request: &PageRequest) -> Html {
+fn render_new_token(request: &PageRequest, is_allowed: bool) -> Html {
     let form = Form::in_account(
         request,
         make_url(request, "/tokens"),
@@ -142,13 +160,13 @@ fn render_new_token(request: &PageRequest) -> Html {
     };
 
     html! {
-        @if request.may_within::<v1::CreateConsumerTokenRequest>() {
+        @if is_allowed {
             (form.dialog("Create token", "small", "Create token", fields, submit("Create")))
         }
     }
 }
 
-fn render_tokens(request: &PageRequest, tokens: &[v1::ConsumerToken]) -> Html {
+fn render_tokens(request: &PageRequest, tokens: &[v1::ConsumerToken], may_revoke: bool) -> Html {
     if tokens.is_empty() {
         return ui::empty(
             "No tokens",
@@ -172,10 +190,10 @@ fn render_tokens(request: &PageRequest, tokens: &[v1::ConsumerToken]) -> Html {
                 td.wide { (describe_last_use(token.ownership.as_ref())) }
                 td { (ui::when(token.expires_ms)) }
                 td.buttons {
-                    @if request.may_within::<v1::RevokeConsumerTokenRequest>() {
+                    @if may_revoke {
                         @let command = request.command(format!("consumer token revoke {} {token_id}", name(request)));
                         @let form = Form::new(make_url(request, "/revoke"), command).with("token", token_id);
-                        (form.confirm("Revoke", "Revoke this token?", "All edges will reject it."))
+                        (form.confirm("Revoke", "Revoke this token?", "All edges will reject it. This cannot be undone."))
                     }
                 }
             }
@@ -203,7 +221,7 @@ pub(crate) async fn create_token(request: &PageRequest) -> PageResult {
         name: request.form.text("token_name"),
     };
     let reply = request.call(message).await?;
-    super::tokens::show_new_token(request, &reply.token, &reply.warning)
+    super::tokens::show_new_token(request, &reply.token, reply.expires_ms, &reply.warning)
 }
 
 pub(crate) async fn revoke_token(request: &PageRequest) -> PageResult {

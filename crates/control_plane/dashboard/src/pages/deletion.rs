@@ -5,7 +5,7 @@ use wire::v1;
 
 use super::secret::render_usage;
 use crate::{
-    problem::Problem,
+    problem::{ACCEPTED, Problem},
     request::{PageRequest, PageResult, add_query, finish},
     ui,
     ui::{
@@ -41,12 +41,22 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
             div.inset { (render_usage(request, &usage, &[])) }
         }
         (describe_retention(&preview))
+        (accept_previewed())
         (input(&format!("Type {} to confirm", secret.name), "name").required().autofocus())
     };
 
-    let page =
-        Page::in_store(request, format!("Delete {}", secret.name)).breadcrumb(&secret.name, request.secret_url(""));
+    let page = Page::in_app_or_store(request, format!("Delete {}", secret.name))
+        .breadcrumb(&secret.name, request.secret_url(""));
     page.show(form.card(fields, html! { button.danger { "Delete" } }, &request.secret_url("")))
+}
+
+/// The page has shown who loses access, and what cannot be undone.
+pub(super) fn accept_previewed() -> Html {
+    html! {
+        @for reason in [wire::reason::VARIABLE_AFFECTED, wire::reason::DELETION_IS_PERMANENT] {
+            input type="hidden" name=(ACCEPTED) value=(reason);
+        }
+    }
 }
 
 pub(super) fn describe_retention(preview: &v1::PreviewDeleteReply) -> Html {

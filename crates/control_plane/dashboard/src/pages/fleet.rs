@@ -40,7 +40,7 @@ fn tabbed_page(request: &PageRequest, is_keys: bool) -> (Page<'_>, Html) {
 async fn fetch_nodes(request: &PageRequest) -> Result<(Vec<v1::FleetNode>, Option<v1::Position>), Problem> {
     let mut nodes = Vec::new();
     let mut newest = None;
-    let mut page = super::largest_page();
+    let mut page = Some(v1::Page { size: wire::PAGE_MAX as u32, token: String::new() });
     while let Some(v1::Page { size, .. }) = page {
         let reply = request.call(v1::ListFleetRequest { page }).await?;
         nodes.extend(reply.nodes);

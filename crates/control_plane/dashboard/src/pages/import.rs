@@ -11,10 +11,10 @@ use types::variables::{NameRisk, name_variable};
 use wire::{ErrorKind, v1};
 
 use self::plan::ImportPlan;
-use super::apps;
+use super::rollouts;
 use crate::{
-    problem::{Problem, keep_leave_outdated},
-    request::{PageRequest, PageResult, finish},
+    problem::{Problem, keep_answers},
+    request::{PageRequest, PageResult, finish_write},
     ui,
     ui::{
         Tone,
@@ -52,7 +52,7 @@ const OPTION_NAMES: [(&str, &str); 5] = [
 ];
 
 pub(super) const OPTIONS: &str = "[ --as {format}][ --references {references}][{update=yes} --update]\
-    [{skip_empty=yes} --skip-empty][{force_empty=yes} --force-empty][ --plain {plain}]";
+    [{skip_empty=yes} --skip-empty][{force_empty=yes} --force-empty][ --plain {plain}][{now=yes} --now]";
 
 /// Where an import goes.
 pub(super) struct Destination {
@@ -83,7 +83,7 @@ pub(super) fn render_fields(offers_update: bool) -> Html {
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let store = request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?;
-    let fields = render_fields(true);
+    let fields = html! { (render_fields(true)) (rollouts::render_skip(store.default_plan.as_ref())) };
     let form = Form::in_account(
         request,
         request.store_url("/import"),
@@ -91,21 +91,14 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     );
 
     let lead = html! { "You can preview the names first. The import is atomic." };
-    let card = form.card(fields, html! { button { "Preview" } }, &request.store_url(""));
-    Page::in_store(request, "Import").lead(lead).show(card)
+    let card = form.card(fields, html! { button { "Preview" } }, &request.app_or_store_url());
+    Page::in_app_or_store(request, "Import").lead(lead).show(card)
 }
 
 pub(crate) async fn send(request: &PageRequest) -> PageResult {
     let entries = parse(request)?;
     if request.form.has("confirm") {
-        let reply = if request.form.has("base") {
-            plan::write(request, &entries).await?
-        } else {
-            write(request, request.store(), entries).await?
-        };
-        let app = apps::find_url(request, apps::By::Store(request.store().store)).await;
-        let notice = if reply.rollout.is_some() { "imported-staged" } else { "imported" };
-        return finish(&app.unwrap_or_else(|| request.store_url("")), notice, reply.receipt);
+        return finish_write(&request.app_or_store_url(), "imported", &plan::write(request, &entries).await?);
     }
 
     let footer = |written| match written {
@@ -122,6 +115,9 @@ pub(super) fn render_confirm(label: &str) -> Html {
 
 pub(super) fn parse(request: &PageRequest) -> Result<Vec<Entry>, Problem> {
     let text = read_text_or_file(&request.form)?;
+    if text.is_empty() {
+        return Err(Problem::invalid("value", "Paste the lines to import, or choose a file."));
+    }
     let format = request.form.text("format");
     let form = FORMATS.iter().find(|(key, ..)| *key == format).and_then(|(.., form)| *form);
     let chosen = request.form.text("references");
@@ -131,7 +127,8 @@ pub(super) fn parse(request: &PageRequest) -> Result<Vec<Entry>, Problem> {
     let entries = import_file::parse(&text, options).map_err(|errors| {
         let message = locked::explain_locked_file(&text)
             .unwrap_or_else(|| "The input is invalid. Nothing was imported.".to_owned());
-        Problem::invalid("value", message).with_offer(render_errors(&errors))
+        let field = if request.form.text("source") == "file" { "file" } else { "value" };
+        Problem::invalid(field, message).with_offer(render_errors(&errors))
     })?;
 
     if entries.len() > SECRETS_MAX {
@@ -185,7 +182,8 @@ pub(super) async fn preview(
     let names = entries.iter().map(|entry| entry.name.clone()).collect();
     let message = v1::BrowseSecretsRequest { store, take: SECRETS_MAX as u32, names, ..Default::default() };
     let has_store = message.store.is_some();
-    let found = if has_store { request.call(message).await?.secrets } else { Vec::new() };
+    let is_looked_up = has_store && !entries.is_empty();
+    let found = if is_looked_up { request.call(message).await?.secrets } else { Vec::new() };
     let existing: BTreeMap<_, _> = found.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
 
     // Work out what the import would change, and whether it fits the quota.
@@ -201,7 +199,6 @@ pub(super) async fn preview(
     let is_unchanged = |name: &str| plan.as_ref().is_some_and(|plan| plan.is_unchanged(name));
     let written = entries.iter().filter(is_written).filter(|entry| !is_unchanged(&entry.name)).count();
 
-    let plain = request.form.all("plain");
     let mut lost = BTreeMap::new();
     for entry in entries.iter().filter(is_written).filter(|entry| existing.contains_key(&entry.name)) {
         lost.insert(&entry.name, count_lost_bindings(request, entry).await?);
@@ -221,8 +218,7 @@ pub(super) async fn preview(
                     // The "plain" box starts unticked even for an existing plain variable, so that the user
                     // must confirm that the new value is not secret.
                     @if !is_unchanged(name) && existing.get(name).is_none_or(|secret| secret.plain && updates) {
-                        input type="checkbox" name="plain" value=(name) aria-label={ (name) " is plain" }
-                            checked[plain.contains(name)];
+                        input type="checkbox" name="plain" value=(name) aria-label={ (name) " is plain" };
                         @if existing.contains_key(name) { " " small { "required" } }
                     }
                 }
@@ -260,12 +256,16 @@ pub(super) async fn preview(
                 (ui::callout(Tone::Warn, html! { p { (ui::with_code(&warning)) } }))
             }
             @if let Some(plan) = &plan { (plan.render_notes()) }
-            p.hint {
-                "Tick Plain for settings such as a port. Anyone with a role in the store can read those, and this \
-                 cannot be changed later."
+            @if entries.is_empty() {
+                p { "The app has no variables yet." }
+            } @else {
+                p.hint {
+                    "Tick Plain for settings such as a port. Anyone with a role in the store can read those, and this \
+                     cannot be changed later."
+                }
+                div.inset { (ui::table(&["~Line", "Name", "Plain", "Result"], rows)) }
             }
-            div.inset { (ui::table(&["~Line", "Name", "Plain", "Result"], rows)) }
-            (keep_leave_outdated(&request.form))
+            (keep_answers(request))
             input type="hidden" name="seen" value=(seen.join(" "));
             @match excess {
                 Some(excess) => (Problem::new(ErrorKind::QuotaExceeded, excess).render()),
@@ -312,28 +312,6 @@ fn make_confirmed_request(request: &PageRequest, entries: &[Entry]) -> v1::Write
     let plain = request.form.all("plain");
     let message = plan::make_request(request, written, |name| plain.contains(name));
     v1::WriteSecretsRequest { request_id: request.form.request_id(), ..message }
-}
-
-/// Writes the secrets that a preview without a plan has listed. If any of them was created or changed after the
-/// preview, the node rejects the whole import.
-pub(super) async fn write(
-    request: &PageRequest,
-    store: v1::StoreRef,
-    entries: Vec<Entry>,
-) -> Result<v1::WriteSecretsReply, Problem> {
-    let mut message = make_confirmed_request(request, &entries);
-    if message.put.is_empty() {
-        return Ok(v1::WriteSecretsReply::default());
-    }
-
-    let mut existing = read_previewed(request);
-    for put in &mut message.put {
-        match existing.remove(&put.name) {
-            Some(etag) => put.etag = etag,
-            None => put.must_not_exist = true,
-        }
-    }
-    request.call(v1::WriteSecretsRequest { store: Some(store), skip_unchanged: false, ..message }).await
 }
 
 /// Sends "no scopes" explicitly, because for a new secret an empty list means "inherit the store's scopes".

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     fields::Fields,
+    listing::{self, Listing},
     problem::Problem,
     request::{PageRequest, PageResult, finish},
     ui,
@@ -28,15 +29,23 @@ const PRESETS: [(&str, &str); 4] = [
 ];
 
 pub(crate) async fn list(request: &PageRequest) -> PageResult {
-    let rules = request.call(v1::ListRulesRequest { issuer: String::new(), page: request.select_page() });
+    let describe = |rule: &v1::Rule| {
+        format!("{} {} {}", name_rule(rule), format_claims(&rule.claims).join(" "), describe_result(rule))
+    };
+    let rules = Listing::fetch(request, v1::ListRulesRequest::default(), describe);
     let (listed, rules, accounts) =
         futures::try_join!(request.call(v1::ListIssuersRequest {}), rules, accounts::fetch_all(request))?;
 
-    let copyable = |text: &str| html! { code { (text) } (ui::copy_button("the audience")) };
+    let copyable = |text: &str| html! { code { (text) } (ui::copy_button(text)) };
     let audiences = [
         ("Pipelines log in with", copyable(&listed.login_audience)),
         ("Pods read with", copyable(&listed.lookup_audience)),
         ("Edges join with", copyable(&listed.admission_audience)),
+    ];
+
+    let redirects = [
+        ("For this dashboard", copyable(&super::sign_in::make_redirect_uri(&request.site))),
+        ("For the CLI, unless the issuer names another", copyable("http://127.0.0.1/callback")),
     ];
 
     let (page, tabs) = tabbed_page(request, "Issuers");
@@ -44,9 +53,13 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         (tabs)
         (ui::card("Issuers", render_new_issuer(request), render_issuers(request, &listed.issuers)))
         @if !listed.issuers.is_empty() {
-            @let actions = html! { (render_test(request)) (render_new_rule(request, &listed.issuers, &accounts)) };
+            @let actions = html! {
+                (listing::render_search(request, "Search rules"))
+                (render_test(request)) (render_new_rule(request, &listed.issuers, &accounts))
+            };
             (ui::card("Rules", actions, render_rules(request, &rules)))
         }
+        (ui::card("Redirect URIs to enter at an SSO provider", html! {}, ui::facts(&redirects)))
         (ui::card("Audiences", html! {}, ui::facts(&audiences)))
     })
 }
@@ -63,7 +76,14 @@ fn render_issuers(request: &PageRequest, issuers: &[v1::Issuer]) -> Html {
     let rows = html! {
         @for issuer in issuers {
             tr {
-                td.main { span.name { (issuer.name) } small { (ui::user_text(&issuer.url)) } }
+                td.main {
+                    span.name { (issuer.name) }
+                    small { (ui::user_text(&issuer.url)) }
+                    @if !issuer.client_id.is_empty() {
+                        small { "Client id " (ui::user_text(&issuer.client_id)) ", scopes openid " (ui::user_text(&issuer.scopes.join(" "))) }
+                    }
+                    @if !issuer.redirect_uri.is_empty() { small { "The CLI's redirect URI is " (ui::user_text(&issuer.redirect_uri)) } }
+                }
                 td.wide { (issuer.preset) @if !issuer.client_id.is_empty() { ", SSO" } }
                 td.wide { (describe_keys(issuer)) }
                 td.buttons {
@@ -84,13 +104,9 @@ fn render_issuers(request: &PageRequest, issuers: &[v1::Issuer]) -> Html {
     ui::table(&["Issuer", "~Preset", "~Keys", ""], rows)
 }
 
-fn render_rules(request: &PageRequest, reply: &v1::ListRulesReply) -> Html {
-    if reply.rules.is_empty() {
-        return ui::empty("No rules yet", "A JWT has no access until a rule matches it.", html! {});
-    }
-
+fn render_rules(request: &PageRequest, rules: &Listing<v1::Rule>) -> Html {
     let rows = html! {
-        @for rule in &reply.rules {
+        @for rule in &rules.items {
             @let name = name_rule(rule);
             tr {
                 td.main {
@@ -115,7 +131,8 @@ fn render_rules(request: &PageRequest, reply: &v1::ListRulesReply) -> Html {
             }
         }
     };
-    html! { (ui::table(&["Rule", "Gives", "~Logins", ""], rows)) (ui::pager::by_token(request, &reply.next_page)) }
+    let empty = ui::empty("No rules yet", "A JWT has no access until a rule matches it.", html! {});
+    rules.render(&["Rule", "Gives", "~Logins", ""], rows, empty)
 }
 
 fn render_new_issuer(request: &PageRequest) -> Html {

@@ -22,25 +22,29 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         request.query.text("at").parse().map_err(|_| Problem::invalid("", "The URL has no valid position."))?;
     let store = display::non_empty(request.query.text("store"))
         .map(|store| v1::StoreRef { account: request.query.text("account"), store });
-    show_part(describe(request, position, store, WAIT_MS).await?)
+    let reply = fetch(request, position, store.clone(), WAIT_MS).await?;
+    show_part(render(&reply, (!reply.is_everywhere()).then(|| request.live_url(position, store))))
 }
 
-/// Renders how many edges have reached `position`. If `store` is set, only edges that hold its key domain count.
-pub(crate) async fn describe(
+/// Asks how many edges have reached `position`. If `store` is set, only edges that hold its key domain count.
+pub(crate) async fn fetch(
     request: &PageRequest,
     position: Position,
     store: Option<v1::StoreRef>,
     deadline_ms: u64,
-) -> Result<Html, Problem> {
-    let message =
-        v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store: store.clone(), rollout: None };
-    let reply = match request.api.call(message.clone()).await {
-        Err(error) if error.kind == ErrorKind::NotLive => {
-            request.call(v1::WaitLiveRequest { deadline_ms: 0, ..message }).await?
+) -> Result<v1::WaitLiveReply, Problem> {
+    let message = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store, rollout: None };
+    match request.call(message.clone()).await {
+        Err(problem) if problem.kind == ErrorKind::NotLive => {
+            request.call(v1::WaitLiveRequest { deadline_ms: 0, ..message }).await
         }
-        result => result?,
-    };
-    let v1::WaitLiveReply { edges_live, edges_known, controls_unheard, edges_away, edges_lingering, .. } = reply;
+        result => result,
+    }
+}
+
+/// With a `poll_url`, the script keeps it up to date.
+pub(crate) fn render(reply: &v1::WaitLiveReply, poll_url: Option<String>) -> Html {
+    let v1::WaitLiveReply { edges_live, edges_known, controls_unheard, edges_away, edges_lingering, .. } = *reply;
     let is_done = reply.is_everywhere();
 
     let lagging = edges_known.saturating_sub(edges_live + edges_lingering) as usize;
@@ -57,8 +61,7 @@ pub(crate) async fn describe(
     };
 
     let tone = if is_done { Tone::Good } else { Tone::Warn };
-    let poll_url = if is_done { None } else { Some(request.live_url(position, store)) };
-    Ok(html! {
+    html! {
         div.live.(tone.class()) data-poll=[poll_url] {
             @if edges_known > 0 {
                 progress value=(edges_live) max=(edges_known) aria-label="Edges that have the change" {}
@@ -75,15 +78,15 @@ pub(crate) async fn describe(
                     @if !reply.behind_relays.is_empty() {
                         ": " (display::tree::describe_missing(&reply.behind_relays, NAMES_SHOWN))
                     }
-                    @if edges_away > 0 { "; " (display::tree::describe_away(&reply)) }
-                    @if edges_lingering > 0 { "; " strong { (describe_lingering(&reply)) } }
+                    @if edges_away > 0 { "; " (display::tree::describe_away(reply)) }
+                    @if edges_lingering > 0 { "; " strong { (describe_lingering(reply)) } }
                     @if controls_unheard > 0 {
                         "; edges connected to " (ui::count(controls_unheard.into(), "control node")) " are not counted"
                     }
                 }
             }
         }
-    })
+    }
 }
 
 fn describe_lingering(reply: &v1::WaitLiveReply) -> String {

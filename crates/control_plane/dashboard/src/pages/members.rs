@@ -1,11 +1,13 @@
 //! Members and their roles.
 
 use maud::{Html, html};
-use wire::{ErrorKind, v1};
+use wire::v1;
 
 use super::accounts;
 use crate::{
     fields::Fields,
+    listing::{self, Listing},
+    problem::Problem,
     request::{PageRequest, PageResult, add_query, finish, quote},
     ui::{
         self,
@@ -119,28 +121,32 @@ fn describe_command(member: &v1::RoleMember, verb: &str, role: &str) -> String {
 }
 
 pub(crate) async fn list(request: &PageRequest) -> PageResult {
-    let message = v1::ListMembersRequest { account: String::new(), page: request.select_page() };
-    let (reply, accounts) = futures::try_join!(request.call(message), accounts::fetch_all(request))?;
+    let (members, accounts) = futures::try_join!(fetch_all(request), accounts::fetch_all(request))?;
+    let members = Listing::select(request, members, |member| {
+        let roles = Vec::from_iter(member.roles.iter().map(describe_grant)).join(" ");
+        format!("{} {} {roles}", member.name, member.account_name)
+    });
 
-    let rows = render_rows(request, &reply.members);
-    let grant = render_grant_dialog(request, &accounts);
-
+    let rows = render_rows(request, &members.items);
+    let empty = ui::empty(
+        "No members yet",
+        "Grant a role to a person or a pipeline, and then create a token for them.",
+        html! {},
+    );
+    let actions =
+        html! { (listing::render_search(request, "Search members")) (render_grant_dialog(request, &accounts)) };
     let (page, tabs) = tabbed_page(request, "Members");
-    page.actions(grant).command("cinnabar role list".to_owned()).show(html! {
+    page.actions(actions).command("cinnabar role list".to_owned()).show(html! {
         (tabs)
-        div.card {
-            @if reply.members.is_empty() {
-                (ui::empty(
-                    "No members yet",
-                    "Grant a role to a person or a pipeline, and then create a token for them.",
-                    html! {},
-                ))
-            } @else {
-                (ui::table(&["Member", "Roles", "~Tokens", ""], rows))
-            }
-            (ui::pager::by_token(request, &reply.next_page))
-        }
+        div.card { (members.render(&["Member", "Roles", "~Tokens", ""], rows, empty)) }
     })
+}
+
+/// Returns the members that the user may see, sorted by name.
+pub(crate) async fn fetch_all(request: &PageRequest) -> Result<Vec<v1::RoleMember>, Problem> {
+    let mut members = listing::fetch_all(request, v1::ListMembersRequest::default()).await?;
+    members.sort_by_cached_key(|member| member.name.to_lowercase());
+    Ok(members)
 }
 
 fn render_rows(request: &PageRequest, members: &[v1::RoleMember]) -> Html {
@@ -188,7 +194,7 @@ fn render_rows(request: &PageRequest, members: &[v1::RoleMember]) -> Html {
                 td.buttons {
                     @if request.may::<v1::DeleteMemberRequest>() {
                         @let tokens = ui::count(member.token_ids.len() as u64, "token");
-                        @let consequence = format!("This also revokes {tokens} and deletes the member's issuer rules.");
+                        @let consequence = format!("This also revokes {tokens} and deletes the member's issuer rules. It cannot be undone.");
                         @let title = format!("Delete {}?", types::escape_invisible(&member.name));
                         (form(member, "/members/delete", " --all").confirm("Delete", &title, consequence))
                     }
@@ -230,32 +236,24 @@ fn render_grant_dialog(request: &PageRequest, accounts: &[v1::Account]) -> Html 
 pub(crate) async fn grant(request: &PageRequest) -> PageResult {
     let form = &request.form;
     let role = read_role(&request.form);
-    let member_in = |home: &str| Some(v1::MemberRef { account: home.to_owned(), name: form.text("member") });
-    let default_home = if request.who.all_accounts { "" } else { &role.account };
+    let name = form.text("member");
+    let members = fetch_all(request).await?;
+    let is_known_in = |home: &str| {
+        let is_named = |known: &str| known == name || name.contains('@') && known.eq_ignore_ascii_case(&name);
+        members.iter().any(|member| member.account_id == home && is_named(&member.name))
+    };
 
-    let lifetime_ms = form.duration("lifetime")?;
-    let grant =
-        |member| v1::GrantRoleRequest { member, role: Some(role.clone()), request_id: form.request_id(), lifetime_ms };
-
-    for member in [member_in(&role.account), member_in(default_home)] {
-        match request.call(v1::ShowMemberRequest { member: member.clone() }).await {
-            Err(problem) if problem.kind == ErrorKind::NotFound => continue,
-            found => found?,
-        };
-        request.call(grant(member)).await?;
-        return finish(&request.url("/members"), "granted", None);
-    }
-
-    // A member cannot be created with a role that expires.
-    let roles = Vec::from_iter((lifetime_ms == 0).then(|| role.clone()));
-    let member = member_in(default_home);
-    request
-        .call(v1::CreateMemberRequest { member: member.clone(), roles, request_id: form.second_request_id() })
-        .await?;
-    if lifetime_ms > 0 {
-        request.call(grant(member)).await?;
-    }
-    finish(&request.url("/members"), "member-created", None)
+    let home = if request.who.all_accounts && !is_known_in(&role.account) { "" } else { &role.account };
+    let notice = if is_known_in(home) { "granted" } else { "member-created" };
+    let message = v1::GrantRoleRequest {
+        member: Some(v1::MemberRef { account: home.to_owned(), name: name.clone() }),
+        role: Some(role.clone()),
+        request_id: form.request_id(),
+        lifetime_ms: form.duration("lifetime")?,
+        create_member: true,
+    };
+    request.call(message).await?;
+    finish(&request.url("/members"), notice, None)
 }
 
 pub(crate) async fn revoke(request: &PageRequest) -> PageResult {

@@ -6,6 +6,8 @@ use wire::v1::{self, ProposalState};
 
 use super::apps::review::render_rows;
 use crate::{
+    listing::{self, Listing},
+    problem::{ACCEPTED, render_warnings},
     request::{PageRequest, PageResult, add_query, finish},
     ui::{
         self, Tone,
@@ -13,9 +15,6 @@ use crate::{
         frame::{Page, Section},
     },
 };
-
-/// A form with this field saves its change as a proposal.
-pub(crate) const PROPOSE: &str = "propose";
 
 pub(crate) fn make_url(request: &PageRequest, id: &str) -> String {
     add_query(&request.url("/proposals"), &[("id", id)])
@@ -27,9 +26,12 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     }
     let mut proposals = request.call(v1::ListProposalsRequest::default()).await?.proposals;
     proposals.sort_by_key(|proposal| !is_open(proposal));
-
+    let listing = Listing::select(request, proposals, |proposal| {
+        let v1::Proposal { id, proposer, note, summary, environments, .. } = proposal;
+        format!("{id} {proposer} {note} {} {}", summary.join(" "), environments.join(" "))
+    });
     let rows = html! {
-        @for proposal in &proposals {
+        @for proposal in &listing.items {
             tr {
                 td.main {
                     a href=(make_url(request, &proposal.id)) { (ui::user_text(proposal.summary.first().unwrap_or(&proposal.id))) }
@@ -46,15 +48,11 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let advice = ui::with_code(
         "After `cinnabar environment protect`, each change to that environment waits here for a second person.",
     );
-    Page::new(request, Section::Proposals, "Proposals").command("cinnabar proposal show --all".to_owned()).show(html! {
-        div.card {
-            @if proposals.is_empty() {
-                (ui::empty("No proposals", advice, html! {}))
-            } @else {
-                (ui::table(&["Change", "State", "~Environment", "~Proposer", "~Proposed"], rows))
-            }
-        }
-    })
+    let headings = ["Change", "State", "~Environment", "~Proposer", "~Proposed"];
+    Page::new(request, Section::Proposals, "Proposals")
+        .actions(listing::render_search(request, "Search proposals"))
+        .command("cinnabar proposal show --all".to_owned())
+        .show(html! { div.card { (listing.render(&headings, rows, ui::empty("No proposals", advice, html! {}))) } })
 }
 
 async fn show_plan(request: &PageRequest) -> PageResult {
@@ -84,13 +82,13 @@ async fn show_plan(request: &PageRequest) -> PageResult {
     };
     Page::new(request, Section::Proposals, format!("Proposal {}", proposal.id))
         .breadcrumb("Proposals", request.url("/proposals"))
-        .actions(render_decisions(request, &proposal, shown.obstacle.is_empty()))
+        .actions(render_decisions(request, &proposal, shown.obstacle.is_empty(), &warnings))
         .command(format!("cinnabar proposal show {}", proposal.id))
         .show(html! {
             @if !shown.obstacle.is_empty() {
                 (ui::callout(Tone::Bad, html! { p { (ui::user_text(&ui::capitalise(&shown.obstacle))) "." } }))
             }
-            @for warning in &warnings { (ui::callout(Tone::Warn, html! { p { (ui::with_code(warning)) "." } })) }
+            (render_warnings(&warnings))
             @if proposal.state() == ProposalState::Approved {
                 (ui::callout(Tone::Plain, html! { p { "The proposer can now request this token again, and gets it." } }))
             }
@@ -100,7 +98,7 @@ async fn show_plan(request: &PageRequest) -> PageResult {
         })
 }
 
-fn render_decisions(request: &PageRequest, proposal: &v1::Proposal, can_apply: bool) -> Html {
+fn render_decisions(request: &PageRequest, proposal: &v1::Proposal, can_apply: bool, warnings: &[String]) -> Html {
     let form = |verb: &str| {
         let command = format!("cinnabar proposal {verb} {}", proposal.id);
         Form::new(request.url("/proposals"), command).with("id", &proposal.id).with("decision", verb)
@@ -112,7 +110,7 @@ fn render_decisions(request: &PageRequest, proposal: &v1::Proposal, can_apply: b
             (form("reject").confirm("Reject", "Reject the proposal", "Its values are deleted. It can be proposed again."))
         }
         @if proposal.may_approve && can_apply {
-            (form("approve").dialog("Approve", "primary", "Approve the proposal", consequence, submit("Approve")))
+            (form("approve").with(ACCEPTED, warnings.join("\n")).dialog("Approve", "primary", "Approve the proposal", consequence, submit("Approve")))
         }
     }
 }
@@ -123,10 +121,9 @@ pub(crate) async fn decide(request: &PageRequest) -> PageResult {
     let reply = request
         .call(v1::DecideProposalRequest { id: id.clone(), approve, request_id: request.form.request_id() })
         .await?;
-    // The plan has shown these.
-    request.api.take_warnings();
 
     let notice = match reply.receipt {
+        Some(_) if reply.rollout.is_some() => "proposal-staged",
         Some(_) => "proposal-applied",
         None if approve => "proposal-approved",
         None => "proposal-rejected",

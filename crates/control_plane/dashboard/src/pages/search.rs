@@ -3,6 +3,7 @@
 use maud::{Html, html};
 use wire::v1;
 
+use super::stores;
 use crate::{
     request::{PageRequest, PageResult, ROWS, quote},
     ui,
@@ -11,8 +12,15 @@ use crate::{
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let search = request.query.text("search");
-    let store = Some(request.store_named(""));
-    let filter = Some(v1::SecretFilter { search: search.clone(), unused_for_ms: None });
+    let (store, search) = match search.split_once('/') {
+        Some((store, name)) if stores::fetch_all(request).await?.iter().any(|known| known.name == store) => {
+            (store, name)
+        }
+        _ => ("", search.as_str()),
+    };
+    let command = format!("secret list {store}{}--search {}", if store.is_empty() { "" } else { " " }, quote(search));
+    let store = Some(request.store_named(store));
+    let filter = Some(v1::SecretFilter { search: search.to_owned(), unused_for_ms: None });
     let message =
         v1::BrowseSecretsRequest { store, skip: request.row_offset(), take: ROWS, filter, ..Default::default() };
     let found = request.call(message).await?;
@@ -34,7 +42,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let page = Page::new(request, Section::Secrets, "Search")
         .breadcrumb("Stores", request.account_url("/stores"))
         .actions(render_form(request));
-    page.command(request.command(format!("secret list --search {}", quote(&search)))).show(html! {
+    page.command(request.command(command)).show(html! {
         div.card {
             @if found.total == 0 {
                 (ui::empty("Nothing matches", "Try a shorter part of a name or a comment.", html! {}))

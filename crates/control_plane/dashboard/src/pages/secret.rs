@@ -1,9 +1,9 @@
 //! The page of one secret: where it is live, its versions, and who reads it.
 
 use maud::{Html, html};
-use wire::v1;
+use wire::{ErrorKind, v1};
 
-use super::{live, rollouts, secrets::render_status, services::link_consumer, variables};
+use super::{live, rollouts, services::link_consumer, variables};
 use crate::{
     problem::Problem,
     request::{PageRequest, PageResult, finish},
@@ -27,14 +27,22 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         request.call(v1::ListReadersRequest { secret: secret_ref() }),
     )?;
 
-    let live = live::describe(request, secret.changed.unwrap_or_default().into(), Some(request.store()), 0).await?;
-    let rollout = rollouts::render_card(request, &secret.id).await?;
+    let live = live::fetch(request, secret.changed.unwrap_or_default().into(), Some(request.store()), 0).await?;
+    let rollout = match request.call(v1::ShowRolloutRequest { secret: secret_ref(), id: None }).await {
+        Err(problem) if problem.kind == ErrorKind::NotFound => None,
+        rollout => Some(rollout?),
+    };
+    let is_rolling_out = rollout.as_ref().is_some_and(|rollout| rollout.ended_ms == 0);
+    let rollout = match &rollout {
+        Some(rollout) => rollouts::render_card(request, rollout, request.may::<v1::SteerRolloutRequest>()).await?,
+        None => Html::default(),
+    };
     let holders = render_holders(request).await?;
     let value = variables::fetch_one(request, &secret).await?;
     let rotation = super::rotators::render_card(request).await?;
 
     let is_writable = rotation.is_none();
-    let has_candidate = secret.candidate_version != 0;
+    let is_changing = is_rolling_out || secret.staged_version != 0 || !live.is_everywhere();
     let actions = html! {
         @if is_writable && request.may::<v1::WriteSecretsRequest>() {
             a.button href=(request.secret_url("/delete")) { "Delete" }
@@ -46,17 +54,12 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         }
     };
 
-    let mut facts = vec![
-        (
-            "Permission scope",
-            html! {
-                (ui::chips(&secret.scopes, "none"))
-                @if secret.scopes_of_store { span.faint { " inherited from the store" } }
-            },
-        ),
-        ("Changed", ui::when(secret.modified_ms)),
-        ("Last read", ui::day_of_read(secret.last_read_ms)),
-    ];
+    let mut facts =
+        vec![("Changed", ui::when(secret.modified_ms)), ("Last read", ui::day_of_read(secret.last_read_ms))];
+    if request.app.is_none() || !secret.scopes_of_store {
+        let inherited = html! { @if secret.scopes_of_store { span.faint { " inherited from the store" } } };
+        facts.insert(0, ("Permission scope", html! { (ui::chips(&secret.scopes, "none")) (inherited) }));
+    }
     if secret.json_object {
         facts.push(("Type", html! { "JSON object" }));
     }
@@ -66,7 +69,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     if secret.rotate_every_ms != 0 {
         facts.push(("Rotate every", html! { (ui::approximate_duration(secret.rotate_every_ms)) }));
     }
-    facts.push(("Status", render_status(&secret)));
+    facts.extend(super::secrets::render_due(&secret).map(|badge| ("Reminder", badge)));
 
     let lead = html! { @if !secret.comment.is_empty() { (ui::user_text(&secret.comment)) } };
     let history = html! {
@@ -76,24 +79,24 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         }
     };
 
-    Page::in_store(request, &secret.name)
+    Page::in_app_or_store(request, &secret.name)
         .lead(lead)
         .actions(actions)
         .command(request.command(format!("secret show {}", request.secret_path())))
         .show(html! {
-            div.card {
-                div.hero {
-                    p.figure #version data-renewed[has_candidate] { "Version " (secret.current_version) }
-                    (live)
+            div.regions #secret data-renewed[is_changing] {
+                div.card {
+                    div.hero {
+                        p.figure { "Version " (secret.current_version) }
+                        @if is_rolling_out { span { "A newer version is rolling out." } } @else { (live::render(&live, None)) }
+                    }
+                    (ui::facts(&facts))
                 }
-                (ui::facts(&facts))
-            }
-            @if let Some(value) = &value { (variables::render_card(value)) }
-            (rotation.unwrap_or_default())
-            (rollout)
-            (ui::card("Used by", html! {}, render_usage(request, &usage, &readers.readers)))
-            (holders)
-            div #versions data-renewed[has_candidate] {
+                @if let Some(value) = &value { (variables::render_card(value)) }
+                (rotation.unwrap_or_default())
+                (rollout)
+                (ui::card("Used by", html! {}, render_usage(request, &usage, &readers.readers)))
+                (holders)
                 (ui::card("Versions", history, render_versions(request, &secret.id, &versions.versions)))
             }
         })
@@ -109,7 +112,7 @@ async fn render_holders(request: &PageRequest) -> Result<Html, Problem> {
                 display::holders::describe_holding(holder.version, reply.current_version, holder.certain, holder.lost);
             @let tone = if holder.version == reply.current_version && !holder.lost { Tone::Plain } else { Tone::Warn };
             tr {
-                td.top { (ui::user_text(&holder.consumer)) }
+                td.top { (ui::user_text(ui::without_kind(&holder.consumer))) }
                 td { (ui::badge(tone, holds)) }
                 td { (holder.node) }
                 td.wide { (ui::when(holder.last_seen_ms)) }
@@ -142,7 +145,7 @@ fn render_duplicate(request: &PageRequest, secret: &v1::Secret, store: &v1::Stor
     );
     let fields = html! {
         (input("Name", "name").hint("The copy gets the current value, in the same store.").required().autofocus())
-        (scope_fields(&store.scopes, (!secret.scopes_of_store).then_some(&secret.scopes)))
+        (scope_fields(request, &store.scopes, (!secret.scopes_of_store).then_some(&secret.scopes)))
         (input("Comment", "comment"))
     };
 
@@ -226,7 +229,7 @@ pub(crate) fn render_usage(request: &PageRequest, usage: &v1::ListUsageReply, re
         }
         @for reader in former {
             tr {
-                td.top { (display::format_consumer(reader.consumer_kind, &reader.consumer_name)) }
+                td.top { (ui::without_kind(&display::format_consumer(reader.consumer_kind, &reader.consumer_name))) }
                 td.faint { "no longer bound" }
                 td { (ui::day_of_read(reader.last_read_ms)) }
                 td.wide { (display::holders::join_reading_nodes(&reader.nodes, reader.nodes_incomplete)) }

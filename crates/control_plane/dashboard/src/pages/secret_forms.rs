@@ -6,7 +6,7 @@ use wire::{ErrorKind, parse::SCOPES_OF_STORE, v1, v1::secret_edit::Edit};
 use super::{services::link_consumer, variables};
 use crate::{
     fields::Fields,
-    problem::{LEAVE_OUTDATED, Problem},
+    problem::{ACCEPTED, LEAVE_OUTDATED, Problem},
     request::{PageRequest, PageResult, finish},
     ui,
     ui::{
@@ -35,9 +35,9 @@ pub(crate) async fn show_create(request: &PageRequest) -> PageResult {
             "Plain variable: anyone with a role in this store can read it. This cannot be changed later.",
             "plain",
             "yes",
-            false,
+            request.query.has("plain"),
         ))
-        (scope_fields(&store.scopes, None))
+        (scope_fields(request, &store.scopes, None))
         (input("Comment", "comment")
             .hint("Optional. Stored unencrypted, and visible to anyone with a role in this store."))
     };
@@ -56,14 +56,13 @@ pub(crate) async fn create_in(
     request: &PageRequest,
     store: v1::StoreRef,
     scopes: Vec<String>,
-    replaced_etag: Option<String>,
 ) -> Result<v1::WriteSecretsReply, Problem> {
     let form = &request.form;
     let put = v1::SecretPut {
         name: form.text("name"),
         value: read_value(form)?,
-        must_not_exist: replaced_etag.is_none(),
-        etag: replaced_etag.unwrap_or_default(),
+        must_not_exist: true,
+        allow_empty: true,
         scopes: Some(v1::ScopeList { scopes }),
         comment: Some(form.text("comment")),
         plain: form.has("plain"),
@@ -74,7 +73,7 @@ pub(crate) async fn create_in(
 
     match request.api.call(message).await {
         Ok(reply) => Ok(reply),
-        Err(error) if error.reason == "condition_failed" => {
+        Err(error) if ["condition_failed", "secret_exists"].contains(&error.reason.as_str()) => {
             let message = format!("A secret named {} already exists in this store.", form.text("name"));
             Err(Problem::new(ErrorKind::AlreadyExists, message).at_field("name"))
         }
@@ -84,7 +83,7 @@ pub(crate) async fn create_in(
 
 pub(crate) async fn create(request: &PageRequest) -> PageResult {
     let notice = if request.form.has("plain") { "variable" } else { "created" };
-    let receipt = create_in(request, request.store(), read_scopes(&request.form), None).await?.receipt;
+    let receipt = create_in(request, request.store(), read_scopes(&request.form)).await?.receipt;
     if request.form.has("again") {
         return finish(&request.store_url("/new"), notice, receipt);
     }
@@ -134,10 +133,11 @@ pub(crate) async fn show_value(request: &PageRequest) -> PageResult {
     let lead = html! {
         "It replaces version " (secret.current_version) ". You can roll back afterwards."
         @if secret.json_object { " It must be a JSON object with all fields." }
-        @if secret.staged_version != 0 { " It also aborts the rollout of version " (secret.staged_version) "." }
+
     };
-    let page =
-        Page::in_store(request, "New value").breadcrumb(request.secret().secret, request.secret_url("")).lead(lead);
+    let page = Page::in_app_or_store(request, "New value")
+        .breadcrumb(request.secret().secret, request.secret_url(""))
+        .lead(lead);
     page.show(form.card(fields, submit(if secret.plain { "Save as plain" } else { "Save" }), &request.secret_url("")))
 }
 
@@ -148,6 +148,7 @@ pub(crate) async fn set_value(request: &PageRequest) -> PageResult {
         secret: secret.clone().unwrap_or_default().secret,
         value: read_value(form)?,
         expect_version: form.number("expect_version")?,
+        allow_empty: true,
         plain: form.has("plain"),
         ..Default::default()
     };
@@ -174,7 +175,7 @@ pub(crate) async fn set_value(request: &PageRequest) -> PageResult {
             let offer = checkbox(format!("Replace version {version} anyway"), "expect_version", version, false);
             Err(Problem::new(error.kind, explanation).with_offer(offer))
         }
-        Err(error) if error.kind == ErrorKind::NotFound => Err(Problem::new(
+        Err(error) if error.reason == "no_secret" => Err(Problem::new(
             error.kind,
             "This secret was deleted after you opened the page. Your value was not saved.",
         )),
@@ -212,7 +213,7 @@ pub(crate) async fn show_edit(request: &PageRequest) -> PageResult {
     let scopes = if secret.scopes_of_store { SCOPES_OF_STORE.to_owned() } else { secret.scopes.join(",") };
 
     let fields = html! {
-        (scope_fields(&store.scopes, (!secret.scopes_of_store).then_some(&secret.scopes)))
+        (scope_fields(request, &store.scopes, (!secret.scopes_of_store).then_some(&secret.scopes)))
         (input("Comment", "comment").value(&comment))
         div.pair {
             (input("Expires", "expires")
@@ -241,7 +242,7 @@ pub(crate) async fn show_edit(request: &PageRequest) -> PageResult {
         .with("old_expires", expires)
         .with("old_rotate", rotate);
 
-    let page = Page::in_store(request, "Edit").breadcrumb(secret.name, request.secret_url(""));
+    let page = Page::in_app_or_store(request, "Edit").breadcrumb(secret.name, request.secret_url(""));
     page.show(form.card(fields, submit("Save"), &request.secret_url("")))
 }
 
@@ -282,6 +283,7 @@ fn render_lost(request: &PageRequest, lost: &v1::LostAccess) -> Html {
             }
         }
         (checkbox("Remove their access", "cut_off", lost.tag, false))
+        input type="hidden" name=(ACCEPTED) value=(wire::reason::VARIABLE_AFFECTED);
     }
 }
 

@@ -96,8 +96,10 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
             let plain = found.secrets.iter().filter(|secret| secret.plain).map(|secret| secret.id.clone()).collect();
             let table =
                 render_present(request, view, &found.secrets, &variables::fetch(request, &store.id, plain).await?);
+            let is_changing =
+                |secret: &v1::Secret| secret.status() == v1::SecretStatus::Pending || secret.staged_version != 0;
             html! {
-                (selection::add_actions(request, table))
+                div #secrets data-renewed[found.secrets.iter().any(is_changing)] { (selection::add_actions(request, table)) }
                 (ui::pager::by_number(request, found.total))
                 @if let View::Unused { .. } = view { div.pager { span { (ui::with_code(UNUSED_NOTE)) } } }
                 @if let Some(unknown) = &unknown { div.pager { span { (unknown) } } }
@@ -118,9 +120,9 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
             span { "The account has " (ui::number(quota.secrets)) " of " (ui::count(quota.secrets_max, "secret")) }
         }
     };
-    let open_app = super::apps::link_matching(request, super::apps::By::Store(store.id.clone())).await;
+
     let actions = html! {
-        (open_app)
+        @if request.app.is_some() { a.button href=(request.app_or_store_url()) { "Open app" } }
         a.button href=(request.store_url("/access")) { "Who has access" }
         @if request.may::<v1::EditStoreRequest>() { a.button href=(request.store_url("/scopes")) { "Scopes" } }
         @if request.may::<v1::WriteSecretsRequest>() { a.button href=(request.store_url("/import")) { "Import" } }
@@ -204,14 +206,22 @@ fn render_present(
     )
 }
 
-pub(crate) fn render_status(secret: &v1::Secret) -> Html {
+pub(crate) fn render_due(secret: &v1::Secret) -> Option<Html> {
     let is_due = secret.due_ms != 0 && secret.due_ms <= runtime::RealClock::wall_millis() + DUE_SOON_DAYS * DAY_MS;
+    if secret.overdue {
+        Some(ui::badge(Tone::Bad, "Overdue"))
+    } else {
+        is_due.then(|| ui::badge(Tone::Warn, "Due soon"))
+    }
+}
+
+fn render_status(secret: &v1::Secret) -> Html {
     match secret.status() {
-        _ if secret.overdue => ui::badge(Tone::Bad, "Overdue"),
-        _ if !secret.rollout.is_empty() => ui::badge(Tone::Warn, format!("Rollout {}", secret.rollout)),
-        v1::SecretStatus::Pending => ui::badge(Tone::Warn, "Pending"),
-        _ if is_due => ui::badge(Tone::Warn, "Due soon"),
-        _ => ui::badge(Tone::Good, "Active"),
+        _ if !secret.overdue && !secret.rollout.is_empty() => {
+            ui::badge(Tone::Warn, format!("Rollout {}", secret.rollout))
+        }
+        v1::SecretStatus::Pending if !secret.overdue => ui::badge(Tone::Warn, "Pending"),
+        _ => render_due(secret).unwrap_or_else(|| ui::badge(Tone::Good, "Active")),
     }
 }
 
@@ -225,12 +235,16 @@ fn render_deleted(request: &PageRequest, secrets: &[v1::Secret]) -> Html {
     let rows = html! {
         @for secret in secrets {
             tr {
-                td.main { span.name.mono { (secret.name) } }
+                td.main {
+                    span.name.mono { (secret.name) }
+                    small { (describe_life(secret)) }
+                    @if !secret.comment.is_empty() { small { (ui::user_text(&ui::shorten(&secret.comment))) } }
+                }
                 td.wide { (ui::when(secret.deleted_ms)) }
                 td.wide { (ui::when(secret.undelete_until_ms)) }
                 td.buttons {
                     @if request.may::<v1::UndeleteSecretRequest>() {
-                        @let text = html! { p { "This restores its versions and bindings." } };
+                        @let text = html! { p { (describe_life(secret)) "." } p { "This restores its versions and bindings." } };
                         @let title = format!("Restore {}?", secret.name);
                         @let button = ui::form::submit("Restore");
                         (form(secret, "undelete").dialog("Restore", "small", &title, text, button))
@@ -244,6 +258,12 @@ fn render_deleted(request: &PageRequest, secrets: &[v1::Secret]) -> Html {
         }
     };
     ui::table(&["Name", "~Deleted", "~Retained until", ""], rows)
+}
+
+/// Tells a deleted secret from others of its name.
+fn describe_life(secret: &v1::Secret) -> String {
+    let [created, deleted] = [secret.created_ms, secret.deleted_ms].map(display::format_time);
+    format!("Version {} of {}, created {created}, deleted {deleted}", secret.current_version, ui::short_id(&secret.id))
 }
 
 fn render_empty(request: &PageRequest, view: View, search: &str) -> Html {
@@ -270,10 +290,8 @@ fn render_empty(request: &PageRequest, view: View, search: &str) -> Html {
         }
         @if view == View::All && search.is_empty() && request.may::<v1::DeleteStoreRequest>() {
             @let form = Form::new(request.store_url("/delete"), request.command(format!("store delete {store}")));
-            @let consequence =
-                "Its roles and bindings stop working, and its deleted secrets are removed with it. `cinnabar store \
-                 undelete` restores it during the retention period.";
-            (form.confirm("Delete the store", &format!("Delete {store}?"), ui::with_code(consequence)))
+            @let consequence = "Its roles and bindings stop working. You can restore it during the retention period.";
+            (form.confirm("Delete the store", &format!("Delete {store}?"), consequence))
         }
     };
     ui::empty(title, ui::with_code(advice), action)

@@ -85,9 +85,14 @@ fn show_form(request: &PageRequest, verb: &str, form: Form, selected: SelectedSe
 }
 
 pub(crate) async fn show_copy(request: &PageRequest) -> PageResult {
-    require::<v1::CopySecretsRequest>(may_copy(request))?;
+    require(may_copy(request))?;
     let source = request.store().store;
     let stores = stores::fetch_all(request).await?;
+    if stores.len() < 2 {
+        let action = html! { a.button href=(request.account_url("/stores")) { "Go to Stores" } };
+        let advice = ui::empty("No other store", "Create the store that should get the copies first.", action);
+        return Page::in_store(request, "Copy").show(html! { div.card { (advice) } });
+    }
 
     let fields = html! {
         (select(
@@ -116,6 +121,12 @@ pub(crate) async fn copy(request: &PageRequest) -> PageResult {
 
     let source = Some(request.store_named(&form.text("source")));
     let secrets = form.all("secrets");
+    if secrets.is_empty() {
+        return Err(Problem::invalid("secrets", "Tick the names to copy."));
+    }
+    if target == form.text("source") {
+        return Err(Problem::invalid("target", "Choose two different stores."));
+    }
     let request_id = form.request_id();
     let message =
         v1::CopySecretsRequest { source, target, secrets, only_missing: true, request_id, ..Default::default() };
@@ -140,6 +151,7 @@ pub(crate) async fn show_delete(request: &PageRequest) -> PageResult {
     let fields = html! {
         (ui::callout(if count == 0 { Tone::Good } else { Tone::Warn }, services))
         (deletion::describe_retention(&preview))
+        (deletion::accept_previewed())
         (input(&format!("Type {} to confirm", request.store().store), "name").required().autofocus())
     };
 

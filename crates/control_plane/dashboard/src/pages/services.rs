@@ -5,6 +5,7 @@ use types::{ConsumerKind, WorkerVersionId};
 use wire::v1;
 
 use crate::{
+    listing::{self, Listing},
     problem::Problem,
     request::{PageRequest, PageResult, encode, finish},
     ui,
@@ -20,10 +21,14 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         return list_bound(request).await;
     }
 
-    let (deployed, listed) = futures::try_join!(
+    let consumers = v1::ListConsumersRequest { account: request.account_id(), page: None };
+    let (mut deployed, mut consumers) = futures::try_join!(
         request.call(v1::ListWorkersRequest { account: request.account_id() }),
-        request.call(v1::ListConsumersRequest { account: request.account_id(), page: request.select_page() })
+        Listing::fetch(request, consumers, |consumer| display::format_consumer(consumer.kind, &consumer.name))
     )?;
+    let search = request.query.text("search").to_lowercase();
+    deployed.workers.retain(|worker| worker.name.contains(&search));
+    consumers.items.retain(|consumer| split_version(consumer.kind, &consumer.name).is_none());
 
     let worker_rows = html! {
         @for worker in &deployed.workers {
@@ -40,15 +45,14 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         }
     };
 
-    let consumers: Vec<_> =
-        listed.consumers.iter().filter(|consumer| split_version(consumer.kind, &consumer.name).is_none()).collect();
     let consumer_rows = html! {
-        @for consumer in &consumers {
+        @for consumer in &consumers.items {
             tr { td { (link_consumer(request, consumer.kind, &consumer.name)) } td { (ui::when(consumer.created_ms)) } }
         }
     };
 
     let create = html! {
+        (listing::render_search(request, "Search services"))
         @if request.may_in_place::<v1::CreateAppWithValuesRequest>() && request.may_in_place::<v1::WriteSecretsRequest>() {
             a.button href=(request.account_url("/new-app")) { "Create app" }
         }
@@ -65,18 +69,9 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         }
     };
 
-    let consumer_list = html! {
-        @if consumers.is_empty() {
-            (ui::empty(
-                "No consumers yet",
-                "Create a service for each program that reads secrets at an edge.",
-                html! {},
-            ))
-        } @else {
-            (ui::table(&["Name", "Created"], consumer_rows))
-        }
-        (ui::pager::by_token(request, &listed.next_page))
-    };
+    let empty =
+        ui::empty("No consumers yet", "Create a service for each program that reads secrets at an edge.", html! {});
+    let consumer_list = consumers.render(&["Name", "Created"], consumer_rows, empty);
     let worker_list = if deployed.workers.is_empty() {
         ui::empty(
             "No Workers yet",
@@ -93,7 +88,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         .actions(create)
         .command(request.command("consumer list"))
         .show(html! {
-            @if !request.query.has("after") { (ui::card("Workers", html! {}, worker_list)) }
+            @if !request.query.has("after") && (search.is_empty() || !deployed.workers.is_empty()) { (ui::card("Workers", html! {}, worker_list)) }
             (ui::card("Consumers", html! {}, consumer_list))
         })
 }
@@ -101,12 +96,12 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
 /// Lists the services that have a binding to one of the user's stores. A user with only store-level roles is allowed to
 /// see only these services.
 async fn list_bound(request: &PageRequest) -> PageResult {
-    let message =
-        v1::ListBindingsRequest { account: request.account_id(), consumer: None, page: request.select_page() };
-    let listed = request.call(message).await?;
+    let message = v1::ListBindingsRequest { account: request.account_id(), consumer: None, page: None };
+    let describe = |binding: &v1::Binding| format!("{} {} {}", binding.consumer_name, binding.name, binding.store_name);
+    let listing = Listing::fetch(request, message, describe).await?;
 
     let rows = html! {
-        @for binding in &listed.bindings {
+        @for binding in &listing.items {
             tr {
                 td { (link_consumer(request, binding.consumer_kind, &binding.consumer_name)) }
                 td { code { (binding.name) } }
@@ -116,22 +111,13 @@ async fn list_bound(request: &PageRequest) -> PageResult {
     };
 
     let lead = html! { "Your roles cover specific stores, so only services bound to those stores are shown." };
-    Page::new(request, Section::Services, "Services").lead(lead).command(request.command("consumer bindings")).show(
-        html! {
-            div.card {
-                @if listed.bindings.is_empty() {
-                    (ui::empty(
-                        "No bindings yet",
-                        "Ask a Deployer of the account to bind a service to your store.",
-                        html! {},
-                    ))
-                } @else {
-                    (ui::table(&["Service", "Variable name", "Store"], rows))
-                }
-                (ui::pager::by_token(request, &listed.next_page))
-            }
-        },
-    )
+    let empty =
+        ui::empty("No bindings yet", "Ask a Deployer of the account to bind a service to your store.", html! {});
+    Page::new(request, Section::Services, "Services")
+        .lead(lead)
+        .actions(listing::render_search(request, "Search services"))
+        .command(request.command("consumer bindings"))
+        .show(html! { div.card { (listing.render(&["Service", "Variable name", "Store"], rows, empty)) } })
 }
 
 pub(crate) async fn create(request: &PageRequest) -> PageResult {
@@ -163,7 +149,7 @@ pub(crate) fn link_consumer(request: &PageRequest, kind: i32, name: &str) -> Htm
             span.faint { " version " (ui::short_id(version)) }
         } @else {
             @let consumer = display::format_consumer(kind, name);
-            a.name href=(request.account_url(&format!("/consumers/{consumer}"))) { (consumer) }
+            a.name href=(request.account_url(&format!("/consumers/{consumer}"))) { (ui::without_kind(&consumer)) }
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::{
     fields::Fields,
     problem::Problem,
     request::{PageRequest, PageResult, add_query, encode},
-    site::{SESSION_COOKIE, SIGN_IN_COOKIE, Site},
+    site::{OWN_LOGIN_MARK, SESSION_COOKIE, SIGN_IN_COOKIE, Site},
     ui,
     ui::{
         Tone,
@@ -79,7 +79,7 @@ async fn start_session(site: &Site, message: Request) -> PageResult {
     } else {
         form.text("code")
     };
-    redeem_code(site, &api, code, &form.text("next"), None).await
+    redeem_code(site, &api, code, &form.text("next"), "", None).await
 }
 
 fn read_query(head: &Parts) -> Fields {
@@ -145,7 +145,8 @@ async fn complete_attempt(site: &Site, head: &Parts) -> PageResult {
     // Exchange the token for a session, and delete the attempt's cookie.
     let code = api.with_credential(&login.token).call(v1::CreateSignInCodeRequest {}).await?.code;
     let next = cookie.next().unwrap_or_default();
-    let mut response = redeem_code(site, &api, code, next, explain_missing_roles(&login, &rule, next)).await?;
+    let mut response =
+        redeem_code(site, &api, code, next, OWN_LOGIN_MARK, explain_missing_roles(&login, &rule, next)).await?;
     set_attempt_cookie(site, &mut response, &attempt, "", 0);
     Ok(response)
 }
@@ -176,7 +177,7 @@ async fn find_provider(api: &Api, issuer: &str) -> Result<v1::LoginProvider, Pro
     found.ok_or_else(|| Problem::new(ErrorKind::NotFound, "No SSO provider has this name."))
 }
 
-fn make_redirect_uri(site: &Site) -> String {
+pub(super) fn make_redirect_uri(site: &Site) -> String {
     format!("{}{CALLBACK}", site.origin)
 }
 
@@ -192,7 +193,7 @@ fn set_attempt_cookie(site: &Site, response: &mut Response, attempt: &SignIn, co
 }
 
 /// Exchanges a sign-in code for a session, and sends the browser to `next`. If there is a `notice`, shows it first.
-async fn redeem_code(site: &Site, api: &Api, code: String, next: &str, notice: Option<Html>) -> PageResult {
+async fn redeem_code(site: &Site, api: &Api, code: String, next: &str, mark: &str, notice: Option<Html>) -> PageResult {
     let started = api.call(v1::StartSessionRequest { code }).await.map_err(|error| match error.kind {
         ErrorKind::Unauthenticated => {
             let advice = ui::with_code("`cinnabar dashboard` prints a new one. You can also ");
@@ -214,13 +215,18 @@ async fn redeem_code(site: &Site, api: &Api, code: String, next: &str, notice: O
         .into_response(),
     };
 
-    site.set_cookie(&mut response, &base, SESSION_COOKIE, &started.session, Some(seconds));
+    site.set_cookie(&mut response, &base, SESSION_COOKIE, &(started.session + mark), Some(seconds));
     Ok(response)
 }
 
 pub(crate) async fn sign_out(request: &PageRequest) -> PageResult {
-    let mut response = match request.call(v1::EndSessionRequest {}).await {
-        Ok(_) => Redirect::to("/sign-in").into_response(),
+    // Revoking a login ends its sessions too.
+    let ended = match request.owns_login {
+        true => request.call(v1::LogOutRequest {}).await.map(drop),
+        false => request.call(v1::EndSessionRequest {}).await.map(drop),
+    };
+    let mut response = match ended {
+        Ok(()) => Redirect::to("/sign-in").into_response(),
         Err(problem) => {
             let message = "This browser is signed out, but the cluster could not revoke the session. \
                 Roll the token if its cookie may have leaked.";

@@ -1,16 +1,16 @@
 //! The stores of an account.
 
 use axum::response::{IntoResponse, Redirect};
-use maud::html;
+use maud::{Html, html};
 use types::Scope;
 use wire::v1;
 
 use crate::{
+    listing::{self, Listing},
     problem::Problem,
-    request::{PageRequest, PageResult, finish},
+    request::{PageRequest, PageResult, add_query, finish},
     ui,
     ui::{
-        Tone,
         command_template::SCOPES,
         form::{Form, checkbox, input, submit},
         frame::{Page, Section},
@@ -19,14 +19,7 @@ use crate::{
 
 /// Returns the stores that the user may see, sorted by name.
 pub(crate) async fn fetch_all(request: &PageRequest) -> Result<Vec<v1::Store>, Problem> {
-    let mut stores = Vec::new();
-    let mut page = super::largest_page();
-    while let Some(v1::Page { size, .. }) = page {
-        let reply = request.call(v1::ListStoresRequest { account: request.account_id(), page }).await?;
-        stores.extend(reply.stores);
-        page = display::non_empty(reply.next_page).map(|token| v1::Page { size, token });
-    }
-    Ok(stores)
+    listing::fetch_all(request, v1::ListStoresRequest { account: request.account_id(), page: None }).await
 }
 
 /// Redirects to the account's only store, or else to the list of stores.
@@ -40,12 +33,14 @@ pub(crate) async fn open(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn list(request: &PageRequest) -> PageResult {
-    let page = v1::ListStoresRequest { account: request.account_id(), page: request.select_page() };
-    let v1::ListStoresReply { stores, next_page } = request.call(page).await?;
-    let is_first_page = !request.query.has("after");
+    if listing::shows_deleted(request) {
+        return list_deleted(request).await;
+    }
+    let message = v1::ListStoresRequest { account: request.account_id(), page: None };
+    let stores = Listing::fetch(request, message, describe).await?;
 
     let rows = html! {
-        @for store in &stores {
+        @for store in &stores.items {
             tr {
                 td { a.name href=(request.account_url(&format!("/stores/{}", store.name))) { (store.name) } }
                 td { (ui::number(store.secrets.unwrap_or_default())) }
@@ -58,7 +53,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     };
 
     let actions = html! {
-        @if stores.len() > 1 || !is_first_page {
+        @if stores.items.len() > 1 || request.query.has("after") || request.query.has("search") {
             (super::search::render_form(request))
             a.button href=(request.account_url("/compare")) { "Compare stores" }
         }
@@ -85,14 +80,74 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         .command(request.command("store list"))
         .show(html! {
             div.card {
-                @if stores.is_empty() && is_first_page {
-                    (ui::empty("No stores yet", advice, html! {}))
-                } @else {
-                    (ui::table(&["Name", "Secrets", "~Default scopes", "Environment", "~Key domain", "Created"], rows))
-                }
-                (ui::pager::by_token(request, &next_page))
+                (listing::render_toolbar(request, "Filter stores by name"))
+                @let headings = ["Name", "Secrets", "~Default scopes", "Environment", "~Key domain", "Created"];
+                (stores.render(&headings, rows, ui::empty("No stores yet", advice, html! {})))
             }
         })
+}
+
+fn describe(store: &v1::Store) -> String {
+    format!("{} {} {}", store.name, store.project, store.environment)
+}
+
+async fn list_deleted(request: &PageRequest) -> PageResult {
+    let message = v1::ListDeletedStoresRequest { account: request.account_id(), page: None };
+    let mut stores = listing::fetch_all(request, message).await?;
+    stores.sort_by_key(|store| std::cmp::Reverse(store.deleted_ms));
+    let stores = Listing::select(request, stores, describe);
+
+    let rows = html! {
+        @for store in &stores.items {
+            tr {
+                td.main { span.name { (store.name) } small { (ui::count(store.deleted_secrets, "deleted secret")) } }
+                td { (ui::when(store.deleted_ms)) }
+                td.wide { (ui::when(store.undelete_until_ms)) }
+                td.buttons { @if request.may_within::<v1::UndeleteStoreRequest>() { (render_restore(request, store)) } }
+            }
+        }
+    };
+    let empty = ui::empty(
+        "No deleted stores",
+        "A deleted store can be restored from here during the retention period.",
+        html! {},
+    );
+    Page::new(request, Section::Secrets, "Stores").command(request.command("store list --deleted")).show(html! {
+        div.card {
+            (listing::render_toolbar(request, "Filter stores by name"))
+            (stores.render(&["Name", "Deleted", "~Retained until", ""], rows, empty))
+        }
+    })
+}
+
+fn render_restore(request: &PageRequest, store: &v1::Store) -> Html {
+    let command = format!("store undelete {} --secrets[ --name {{name}}]", store.id);
+    let form = Form::in_account(request, request.account_url("/restore-store"), &command);
+    let fields = html! {
+        p { "This restores the secrets that were deleted with it. Its roles and bindings work again." }
+        (input("Name", "name").value(&store.name))
+    };
+    let form = form.with("store", &store.id).with("old_name", &store.name);
+    form.dialog("Restore", "small", &format!("Restore {}?", store.name), fields, submit("Restore"))
+}
+
+pub(crate) async fn restore(request: &PageRequest) -> PageResult {
+    let form = &request.form;
+    let message = v1::UndeleteStoreRequest {
+        store: Some(request.store_named(&form.text("store"))),
+        name: Some(form.text("name")).filter(|name| *name != form.text("old_name")).unwrap_or_default(),
+        request_id: form.request_id(),
+        secrets: true,
+    };
+    let reply = request.call(message).await?;
+    if let Some(lost @ 1..) = reply.secrets_lost {
+        request.api.warn(format!("{} had been destroyed, and did not come back", ui::count(lost, "secret")));
+    }
+    finish(
+        &request.account_url(&format!("/stores/{}", reply.store.unwrap_or_default().name)),
+        "store-restored",
+        reply.receipt,
+    )
 }
 
 pub(crate) async fn create(request: &PageRequest) -> PageResult {
@@ -109,32 +164,26 @@ pub(crate) async fn create(request: &PageRequest) -> PageResult {
     finish(&request.account_url(&format!("/stores/{}", store.name)), "store-created", None)
 }
 
-/// Deletes an empty store. The node rejects the request if the store has secrets.
+/// Deletes an empty store. The node rejects the request if the store has secrets, and asks if it is bound.
 pub(crate) async fn delete(request: &PageRequest) -> PageResult {
-    let message =
-        v1::DeleteStoreRequest { store: Some(request.store()), force: false, request_id: request.form.request_id() };
-    request.call(message).await?;
-    finish(&request.account_url("/stores"), "store-deleted", None)
+    let (force, request_id) = (request.form.has("force"), request.form.request_id());
+    let reply = match request.call(v1::DeleteStoreRequest { store: Some(request.store()), force, request_id }).await {
+        Err(problem) if problem.reason() == "store_in_use" => {
+            return Err(problem.with_offer(checkbox("Delete it anyway", "force", "yes", false)));
+        }
+        reply => reply?,
+    };
+    let kept = reply.kept.unwrap_or_default().id;
+    finish(&add_query(&request.account_url("/stores"), &[("undo", &kept)]), "store-deleted", None)
 }
 
 pub(crate) async fn show_scopes(request: &PageRequest) -> PageResult {
     let store = request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?;
 
-    let mut boxes = Vec::new();
-    for scope in Scope::all() {
-        let scopes: Vec<_> = store.scopes.iter().filter(|other| *other != scope.name()).cloned().collect();
-        let is_set = scopes.len() < store.scopes.len();
-        let lost = if is_set {
-            request.call(v1::PreviewStoreEditRequest { store: Some(request.store()), scopes }).await?.count
-        } else {
-            0
-        };
-        let label = html! {
-            (ui::value::label_scope(scope))
-            @if lost > 0 { " " (ui::badge(Tone::Warn, "Bound services need this")) }
-        };
-        boxes.push(checkbox(label, "scopes", scope.name(), is_set));
-    }
+    let boxes = Scope::all().map(|scope| {
+        let is_set = store.scopes.iter().any(|name| name == scope.name());
+        checkbox(ui::value::label_scope(scope), "scopes", scope.name(), is_set)
+    });
 
     let form = Form::in_account(request, request.store_url("/scopes"), &format!("store edit {}{SCOPES}", store.name));
     let page = Page::in_store(request, "Default scopes")

@@ -7,9 +7,10 @@ use wire::v1;
 
 use super::{
     accounts,
-    members::{describe_grant, describe_segment, read_role, role_fields, tabbed_page},
+    members::{self, describe_grant, describe_segment, read_role, role_fields, tabbed_page},
 };
 use crate::{
+    listing::{self, Listing},
     problem::Problem,
     request::{PageRequest, PageResult, finish},
     ui::{
@@ -21,7 +22,16 @@ use crate::{
 };
 
 pub(crate) async fn list(request: &PageRequest) -> PageResult {
-    let reply = request.call(v1::ListTokensRequest { page: request.select_page() }).await?;
+    let mut tokens = listing::fetch_all(request, v1::ListTokensRequest::default()).await?;
+    tokens.sort_by_cached_key(|token| (token.name.to_lowercase(), token.created_ms));
+    let tokens = Listing::select(request, tokens, |token| {
+        format!(
+            "{} {} {}",
+            token.name,
+            token.token_id,
+            Vec::from_iter(token.grants.iter().map(describe_grant)).join(" ")
+        )
+    });
     let create = if request.may::<v1::CreateTokenRequest>() {
         render_create(request).await?
     } else {
@@ -29,12 +39,13 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     };
 
     let rows = html! {
-        @for token in &reply.tokens {
+        @for token in &tokens.items {
             tr {
                 td.main {
                     span.name { (ui::user_text(&token.name)) }
                     small {
-                        code { (ui::short_id(&token.token_id)) } @if token.member.is_some() { ", member token" }
+                        code { (ui::short_id(&token.token_id)) } @if token.is_login { ", login" } @else if token.member.is_some() { ", member token" }
+                        @if token.token_id == request.who.token_id { ", in use here" }
                         @if token.permission == "read" { ", read only" }
                         @if token.uses_read_grants { ", uses read grants" }
                         @for reach in &token.reach {
@@ -58,16 +69,11 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     };
 
     let (page, tabs) = tabbed_page(request, "Tokens");
-    page.actions(create).command("cinnabar token list".to_owned()).show(html! {
+    let empty = ui::empty("No tokens here", "Create one for each person and pipeline.", html! {});
+    let actions = html! { (listing::render_search(request, "Search tokens")) (create) };
+    page.actions(actions).command("cinnabar token list".to_owned()).show(html! {
         (tabs)
-        div.card {
-            @if reply.tokens.is_empty() {
-                (ui::empty("No tokens here", "Create one for each person and pipeline.", html! {}))
-            } @else {
-                (ui::table(&["Name", "~Roles", "~Created", "~Last used", "~Expires", ""], rows))
-            }
-            (ui::pager::by_token(request, &reply.next_page))
-        }
+        div.card { (tokens.render(&["Name", "~Roles", "~Created", "~Last used", "~Expires", ""], rows, empty)) }
     })
 }
 
@@ -81,40 +87,45 @@ fn render_buttons(request: &PageRequest, token: &v1::OperatorToken) -> Html {
     let form = |verb| {
         Form::from_template(
             request.url(&format!("/tokens/{verb}")),
-            format!("cinnabar token {verb} {id}[ --grace {{grace}}]"),
+            format!("cinnabar token {verb} {id}[ --grace {{grace}}][ --expires-in {{lifetime}}]"),
         )
         .with("token", id)
     };
-    let grace = input("Grace period", "grace")
-        .value("1h")
-        .hint("How long the old token stays valid. If empty, it and its sessions expire immediately.");
-    let own = if token.name == request.who.name { " If you signed in with it, you will be signed out." } else { "" };
+    let is_own = *id == request.who.token_id;
+    let fields = html! {
+        @if is_own {
+            @let text = "You are signed in with this token, and will be signed out when the grace period ends. Without \
+                         one, that is at once, so copy the new token before you close this.";
+            (ui::callout(Tone::Warn, html! { p { (text) } }))
+        }
+        (input("Grace period", "grace")
+            .value("1h")
+            .hint("How long the old token stays valid. If empty, it and its sessions expire immediately."))
+        @let expiry = match token.expires_ms {
+            0 => "If empty, it never expires, like the old one.".to_owned(),
+            time => format!(
+                "If empty, it expires with the old one, in {}.",
+                ui::approximate_duration(time.saturating_sub(RealClock::wall_millis()))
+            ),
+        };
+        (input("New token expires in", "lifetime").placeholder("90d").hint(&expiry))
+    };
 
+    let own = if is_own { " You will be signed out." } else { "" };
     html! {
-        @if request.may::<v1::RollTokenRequest>() && !is_expired(token) {
-            @let title = format!("Replace the token of {name}");
-            (form("roll").dialog("Roll", "small quiet", &title, html! { (grace) }, submit("Roll")))
+        @if request.may::<v1::RollTokenRequest>() && !is_expired(token) && !token.is_login {
+            (form("roll").dialog("Roll", "small quiet", &format!("Replace the token of {name}"), fields, submit("Roll")))
         }
         @if request.may::<v1::RevokeTokenRequest>() {
-            @let title = format!("Revoke the token of {name}?");
-            (form("revoke").confirm("Revoke", &title, format!("It stops working immediately.{own}")))
+            @let consequence =
+                format!("It stops working immediately, and so does a token that it has replaced. This cannot be undone.{own}");
+            (form("revoke").confirm("Revoke", &format!("Revoke the token of {name}?"), consequence))
         }
     }
-}
-
-async fn fetch_members(request: &PageRequest) -> Result<Vec<v1::RoleMember>, Problem> {
-    let mut members = Vec::new();
-    let mut page = super::largest_page();
-    while let Some(v1::Page { size, .. }) = page {
-        let reply = request.call(v1::ListMembersRequest { account: String::new(), page }).await?;
-        members.extend(reply.members);
-        page = display::non_empty(reply.next_page).map(|token| v1::Page { size, token });
-    }
-    Ok(members)
 }
 
 async fn render_create(request: &PageRequest) -> Result<Html, Problem> {
-    let (members, accounts) = futures::try_join!(fetch_members(request), accounts::fetch_all(request))?;
+    let (members, accounts) = futures::try_join!(members::fetch_all(request), accounts::fetch_all(request))?;
 
     // Option values are `ACCOUNT_ID/NAME`. This is unambiguous, because account ids contain no slash.
     let options = members.iter().map(|member| {
@@ -170,15 +181,18 @@ pub(crate) async fn create(request: &PageRequest) -> PageResult {
     }
 
     let reply = request.call(message).await?;
-    show_new_token(request, &reply.token, &reply.warning)
+    show_new_token(request, &reply.token, reply.expires_ms, &reply.warning)
 }
 
 pub(crate) async fn roll(request: &PageRequest) -> PageResult {
     let token_id = request.form.text("token");
     let grace_ms = request.form.duration("grace")?;
     let request_id = request.form.request_id();
-    let reply = request.call(v1::RollTokenRequest { token_id, grace_ms, request_id, ..Default::default() }).await?;
-    show_new_token(request, &reply.token, &reply.warning)
+    let expires_in_ms = request.form.duration("lifetime")?;
+    let reply = request
+        .call(v1::RollTokenRequest { token_id, grace_ms, expires_in_ms, request_id, ..Default::default() })
+        .await?;
+    show_new_token(request, &reply.token, reply.expires_ms, &reply.warning)
 }
 
 pub(crate) async fn revoke(request: &PageRequest) -> PageResult {
@@ -188,10 +202,11 @@ pub(crate) async fn revoke(request: &PageRequest) -> PageResult {
     finish(&request.url("/tokens"), "revoked", None)
 }
 
-pub(crate) fn show_new_token(request: &PageRequest, token: &str, warning: &str) -> PageResult {
+pub(crate) fn show_new_token(request: &PageRequest, token: &str, expires_ms: u64, warning: &str) -> PageResult {
     let body = html! {
         @if !warning.is_empty() { (ui::callout(Tone::Warn, html! { p { (ui::capitalise(warning)) "." } })) }
         (show_token(token))
+        p { @if expires_ms == 0 { "It never expires." } @else { "It expires " (ui::when(expires_ms)) "." } }
     };
     show_outcome(request, "New token", body)
 }

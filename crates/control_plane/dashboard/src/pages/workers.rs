@@ -45,7 +45,7 @@ fn list_newest_bindings(versions: &Versions) -> &[v1::WorkerBinding] {
         .map_or(&[], |script| &script.bindings)
 }
 
-pub(crate) fn is_newest_deployed(worker: &v1::Worker, versions: &Versions) -> bool {
+fn is_newest_deployed(worker: &v1::Worker, versions: &Versions) -> bool {
     matches!(list_shares(worker), [only] if only.version_id == versions.newest_id)
 }
 
@@ -261,7 +261,10 @@ pub(crate) async fn show_settings(request: &PageRequest) -> PageResult {
                         store.id, secret.name
                     ));
                 }
-                ("Secrets Store", render_secret(request, secret)?)
+                let lacks_scope =
+                    secret.as_ref().is_ok_and(|secret| secret.scopes.iter().all(|scope| scope != "workers"));
+                let denial = html! { @if lacks_scope { " " (super::consumers::render_denial("workers")) } };
+                ("Secrets Store", html! { (render_secret(request, secret)?) (denial) })
             }
             Some(Target::OwnSecret(_)) => ("Secret", html! { span.faint { "value encrypted" } }),
             Some(Target::Text(text) | Target::Json(text)) => {
@@ -299,11 +302,11 @@ pub(crate) async fn show_settings(request: &PageRequest) -> PageResult {
         div.fields {
             p {
                 (ui::with_code(
-                    "`wrangler deploy` keeps only the bindings in its configuration. Add these lines to \
-                     `wrangler.toml`.",
+                    "`wrangler deploy` keeps only the bindings in its configuration. Add those that `wrangler.toml` \
+                     lacks to its end.",
                 ))
             }
-            div.command.lines { code { (lines.join("\n\n")) } (ui::copy_button("the lines")) }
+            @for binding in &lines { div.command.lines { code { (binding) } (ui::copy_button("the lines")) } }
         }
     };
 
@@ -357,7 +360,7 @@ pub(crate) fn warn_if_undeployed(worker: &v1::Worker, versions: &Versions) -> Ht
     html! { @if !is_newest_deployed(worker, versions) { (ui::callout(Tone::Warn, text)) } }
 }
 
-pub(crate) fn reject_deploy() -> Problem {
+fn reject_deploy() -> Problem {
     let message =
         "The newest version is not fully deployed, and Deploy would release its code too. Choose Save version.";
     Problem::new(ErrorKind::Precondition, message)

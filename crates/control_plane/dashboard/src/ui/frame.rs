@@ -6,6 +6,7 @@ use wire::v1;
 
 use super::{Tone, callout, form::Form, icon, user_text};
 use crate::{
+    pages::apps,
     problem::Problem,
     request::{PageRequest, PageResult, encode},
 };
@@ -18,8 +19,17 @@ const NOTICES: &[(&str, &str)] = &[
     ("store-deleted", "Store deleted."),
     ("created", "Secret saved. Its value will not be shown again."),
     ("value", "New value saved. It will not be shown again."),
-    ("staged", "Rollout started."),
-    ("imported-staged", "Secrets imported. Updated values are rolling out in stages."),
+    ("staged", "Saved, with a rollout in stages."),
+    ("pause", "You have paused the rollout."),
+    ("resume", "You have resumed the rollout."),
+    ("promote", "You have promoted the rollout."),
+    ("abort", "You have aborted the rollout."),
+    ("retry", "You have started the rollout again."),
+    ("created-for-binding", "Secret saved, and selected below. Add the binding next."),
+    ("app-restored", "App restored. Its tokens and issuer rules were not, so create those again."),
+    ("store-restored", "Store restored."),
+    ("offboarded", "Their own access is removed."),
+    ("offboarded-partly", "Only a part of their access is removed."),
     ("variable", "Variable saved."),
     ("app-created", "App created. Run it with the commands below."),
     ("app-deleted", "App deleted."),
@@ -54,6 +64,7 @@ const NOTICES: &[(&str, &str)] = &[
     ),
     ("proposed", "Proposal saved. Nothing changes until it is approved."),
     ("proposal-applied", "Approved, and applied."),
+    ("proposal-staged", "Approved. Its values are rolled out in stages: see Rollouts."),
     ("proposal-approved", "Your approval is saved."),
     ("proposal-rejected", "Proposal rejected. Nothing was changed."),
     ("rule-created", "Rule added."),
@@ -106,6 +117,14 @@ impl<'a> Page<'a> {
         Self::new(request, Section::Secrets, title)
             .breadcrumb("Stores", request.account_url("/stores"))
             .breadcrumb(request.store().store, request.store_url(""))
+    }
+
+    /// Like [`Self::in_store`], but leads to the app if the store has one.
+    pub(crate) fn in_app_or_store(request: &'a PageRequest, title: impl Into<String>) -> Self {
+        match &request.app {
+            Some(app) => apps::begin_page(request, title).breadcrumb(apps::name_of(app), apps::url_of(request, app)),
+            None => Self::in_store(request, title),
+        }
     }
 
     pub(crate) fn breadcrumb(mut self, label: impl Into<String>, url: String) -> Self {
@@ -221,13 +240,28 @@ fn render_notice(request: &PageRequest) -> Html {
             @if let Ok(position) = request.query.text("at").parse::<types::Position>() {
                 div.live data-poll=(request.live_url(position, Some(request.store()))) {}
             }
-            @if request.query.has("undo") && request.may::<v1::UndeleteSecretRequest>() {
-                @let action = request.store_url(&format!("/secrets/{}/undelete", encode(&request.query.text("undo"))));
-                (Form::new(action, "").bare(html! { button.small { "Undo" } }))
-            }
+            @if let Some(undo) = make_undo_form(request, &done) { (undo.bare(html! { button.small { "Undo" } })) }
+            @if done == "deleted-several" { a.button.small href=(request.store_url("?view=deleted")) { "Show deleted secrets" } }
         }
     };
-    callout(Tone::Good, body)
+    callout(if done == "offboarded-partly" { Tone::Bad } else { Tone::Good }, body)
+}
+
+/// The query's `undo` names what the notice `done` reports as deleted.
+fn make_undo_form(request: &PageRequest, done: &str) -> Option<Form> {
+    let deleted = display::non_empty(request.query.text("undo"))?;
+    match done {
+        "deleted" if request.may::<v1::UndeleteSecretRequest>() => {
+            Some(Form::new(request.store_url(&format!("/secrets/{}/undelete", encode(&deleted))), ""))
+        }
+        "app-deleted" if request.may_within::<v1::UndeleteAppRequest>() => {
+            Some(Form::new(request.account_url("/restore-app"), "").with("app", deleted))
+        }
+        "store-deleted" if request.may_within::<v1::UndeleteStoreRequest>() => {
+            Some(Form::new(request.account_url("/restore-store"), "").with("store", deleted))
+        }
+        _ => None,
+    }
 }
 
 fn brand() -> Html {
@@ -263,9 +297,9 @@ pub(crate) fn show_outcome(request: &PageRequest, title: &str, outcome: Html) ->
     Page::new(request, Section::None, title).show(html! { div #part { (outcome) } })
 }
 
-/// Replaces the redirect after a write with the node's warnings about that write, if there are any.
+/// Replaces the redirect after a write with the warnings about it that the user has not seen, if there are any.
 pub(crate) fn add_warnings(request: &PageRequest, response: Response) -> PageResult {
-    let warnings = request.api.take_warnings();
+    let warnings = request.api.take_unseen_warnings();
     if warnings.is_empty() {
         return Ok(response);
     }
@@ -273,7 +307,7 @@ pub(crate) fn add_warnings(request: &PageRequest, response: Response) -> PageRes
     let Some(next) = next else { return Ok(response) };
 
     let list = html! {
-        p { "The change is saved, and affects what apps get:" }
+        p { "The change is saved. Please note:" }
         ul { @for warning in &warnings { li { (super::with_code(warning)) "." } } }
     };
     let outcome = html! {

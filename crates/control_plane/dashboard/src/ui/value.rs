@@ -6,7 +6,7 @@ use types::Scope;
 use wire::parse::{SCOPES_NONE, SCOPES_OF_STORE};
 
 use super::form::{checkbox, input, make_id, switch};
-use crate::{fields::Fields, problem::Problem};
+use crate::{fields::Fields, problem::Problem, request::PageRequest};
 
 /// The allowed lengths of a generated value. The CLI allows the same range.
 const LENGTHS: std::ops::RangeInclusive<usize> = 16..=4096;
@@ -69,6 +69,14 @@ pub(crate) fn check_is_readable(form: &Fields, value: &[u8]) -> Result<(), Probl
     }
 }
 
+/// An empty secret is usually a paste that has failed.
+pub(crate) fn check_is_filled(form: &Fields, value: &[u8]) -> Result<(), Problem> {
+    if value.is_empty() && !form.has("verbatim") {
+        return Err(Problem::invalid("verbatim", "Not saved: the value is empty."));
+    }
+    Ok(())
+}
+
 /// Returns the value that the user typed, uploaded or asked to generate. It is never trimmed, because an SSH key, for
 /// example, needs its last line break.
 pub(crate) fn read_value(form: &Fields) -> Result<Vec<u8>, Problem> {
@@ -82,6 +90,7 @@ pub(crate) fn read_value(form: &Fields) -> Result<Vec<u8>, Problem> {
         },
         _ => {
             let value = read_text_or_file(form)?;
+            check_is_filled(form, &value)?;
             check_is_readable(form, &value)?;
             Ok(value)
         }
@@ -92,8 +101,7 @@ pub(crate) fn read_text_or_file(form: &Fields) -> Result<Vec<u8>, Problem> {
     match form.text("source").as_str() {
         "file" if form.has("file") => Ok(form.bytes("file").to_vec()),
         "file" => Err(Problem::invalid("file", "Choose a file that is not empty.")),
-        _ if form.has("value") => Ok(form.lines("value")),
-        _ => Err(Problem::invalid("value", "Enter a value.")),
+        _ => Ok(form.lines("value")),
     }
 }
 
@@ -106,8 +114,9 @@ pub(crate) fn label_scope(scope: Scope) -> String {
     }
 }
 
-/// Renders the fields that choose a secret's scopes. `own` is `None` if the secret inherits the store's scopes.
-pub(crate) fn scope_fields(store_scopes: &[String], own: Option<&[String]>) -> Html {
+/// Renders the fields that choose a secret's scopes. `own` is `None` if the secret inherits the store's scopes. An app's
+/// secrets rarely have others, so the fields are folded there.
+pub(crate) fn scope_fields(request: &PageRequest, store_scopes: &[String], own: Option<&[String]>) -> Html {
     let is_checked = |scope: Scope| own.unwrap_or(store_scopes).iter().any(|name| name == scope.name());
     let boxes = html! {
         div.checks {
@@ -119,7 +128,10 @@ pub(crate) fn scope_fields(store_scopes: &[String], own: Option<&[String]>) -> H
         html! { p.hint { "The secret inherits the store's scopes: " (super::chips(store_scopes, "none")) } };
 
     let tabs = [("store", "Inherit from store", inherited), ("own", "Choose", boxes)];
-    switch("Permission scope", "scoping", if own.is_some() { "own" } else { "store" }, &tabs)
+    let fields = switch("Permission scope", "scoping", if own.is_some() { "own" } else { "store" }, &tabs);
+    html! {
+        @if request.app.is_some() && own.is_none() { details.more { summary { "More options" } (fields) } } @else { (fields) }
+    }
 }
 
 pub(crate) fn read_scopes(form: &Fields) -> Vec<String> {

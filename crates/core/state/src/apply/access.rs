@@ -8,6 +8,7 @@ pub(super) mod lifetimes;
 pub(super) mod logins;
 pub(super) mod logouts;
 pub(super) mod members;
+pub(super) mod offboarded;
 pub(super) mod operators;
 pub(super) mod ownership;
 pub(super) mod read_grants;

@@ -180,6 +180,7 @@ fn correct_records(view: &mut View<'_>, reset: TimeResetRecord) -> Verdict<Reply
     batch.edit::<key::LostDomains>(Keyspace::LostDomains, |record| fix.clamp(record.domains.values_mut()))?;
     batch.edit::<key::Absence>(Keyspace::Absence, |record| fix.clamp([&mut record.last_contact]))?;
     batch.edit::<key::LastBackup>(Keyspace::LastBackup, |record| fix.clamp([&mut record.saved]))?;
+    batch.edit::<key::Offboarded>(Keyspace::Offboarded, |record| fix.clamp([&mut record.time]))?;
     batch.edit::<key::Rollout>(Keyspace::Rollout, |record| fix.clamp([&mut record.began, &mut record.stage_began]))?;
     batch.edit::<key::WorkerServing>(Keyspace::WorkerServing, |record| {
         fix.clamp(record.replaced.iter_mut().map(|version| &mut version.since))

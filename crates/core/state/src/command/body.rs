@@ -794,6 +794,8 @@ pub enum CommandBody {
         member: MemberRef,
         grant: Grant,
         expires: UnixMillis,
+        /// If the member does not exist.
+        creates_member: bool,
     },
     /// Creates an environment, or changes its edges. The stores that had its name as a label move into it.
     SetEnvironment(Box<EnvironmentChange>),
@@ -837,6 +839,11 @@ pub enum CommandBody {
     },
     /// Audits the secrets that expire soon, and ends the proposals that have expired.
     NoteDeadlines,
+    /// Remembers the stores that a person could read, before their access is removed.
+    NoteOffboarding {
+        person: PrincipalName,
+        stores: Vec<(AccountId, StoreId)>,
+    },
 }
 
 impl CommandBody {

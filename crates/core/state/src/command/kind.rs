@@ -389,6 +389,8 @@ kinds! {
         audit Update [], retry Reply, issues Nothing, backup Valid;
     NoteDeadlines = 178, "note-deadlines", level 12, needs Housekeep on Cluster,
         audit Update [], retry Reply, issues Nothing, backup Valid;
+    NoteOffboarding = 179, "note-offboarding", level 12, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid;
 }
 
 impl CommandKind {

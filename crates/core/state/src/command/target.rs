@@ -391,6 +391,7 @@ impl CommandBody {
             | Self::RejectProposal { .. }
             | Self::ResealProposal { .. }
             | Self::NoteDeadlines
+            | Self::NoteOffboarding { .. }
             | Self::ReplaceRecoveryKey(_)
             | Self::StepRecoveryKey(_)
             | Self::RotateRoot

@@ -417,6 +417,8 @@ keyspaces! {
     0xe3 => DefaultPlan { store: StoreId }: record::RolloutPlan,
     /// Secrets that ignore their store's default plan. A deleted secret keeps this while it can be undeleted.
     0xe4 => PlanExempt { secret: SecretId }: (),
+    /// What offboarded people could read, by the hash of their name.
+    0xe5 => Offboarded { person: [u8; 32] }: record::OffboardedRecord,
     /// The time at which a token was replaced, if it was given a grace period. The record is deleted with the token.
     0xf0 => TokenRolled { token: TokenId }: UnixMillis,
     /// The last key replacement of each node.

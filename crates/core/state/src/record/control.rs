@@ -1,5 +1,7 @@
 //! Records that only control nodes hold.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use types::{
     AccountId, ChainId, DeploymentId, Hash, LogIndex, NodeId, Position, PrincipalName, RequestId, SecretId, StoreId,
@@ -189,6 +191,16 @@ pub struct LastBackupRecord {
     pub saved: UnixMillis,
 }
 stored!(LastBackupRecord, "a record of the last backup");
+
+/// The stores whose values need rotating, because an offboarded person could read them. Control only.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OffboardedRecord {
+    pub time: UnixMillis,
+    pub stores: BTreeSet<(AccountId, StoreId)>,
+    /// Further stores did not fit.
+    pub is_incomplete: bool,
+}
+stored!(OffboardedRecord, "a record of an offboarding");
 
 /// The last change after which no earlier backup is safe to restore, such as a revocation. Control only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -92,6 +92,7 @@ prop_compose! {
             Keyspace::Proposal => TypedKey::Proposal { id: state::record::ProposalId::from_random(one) },
             Keyspace::ProposalPart => TypedKey::ProposalPart { id: state::record::ProposalId::from_random(one), number: small },
             Keyspace::Announced => TypedKey::Announced { at: UnixMillis::new(large), kind: ReminderKind::ALL[0], store, secret },
+            Keyspace::Offboarded => TypedKey::Offboarded { person: [1; 32] },
             Keyspace::FormerName => TypedKey::FormerName { consumer },
             Keyspace::RecoveryEnvelope => {
                 TypedKey::RecoveryEnvelope { domain: types::KeyDomain::global(), epoch: types::KekEpoch::new(u32::MAX) }

@@ -124,6 +124,15 @@ fn is_rejection(response: &RestResponse) -> bool {
     response.status == 403 && response.text().contains("Not allowed")
 }
 
+/// Returns the page's error, if it has an id, a field's path or an option of the CLI.
+fn find_jargon(response: &RestResponse) -> Option<String> {
+    let text = response.text();
+    let alert = text.split_once("role=\"alert\"")?.1.split_once("<p>")?.1.split_once("</p>")?.0;
+    let has_id = alert.split(|letter: char| !letter.is_ascii_hexdigit()).any(|word| word.len() >= 32);
+    (has_id || ["[0]", "_ms", " --", "use force", "worker/"].iter().any(|part| alert.contains(part)))
+        .then(|| alert.to_owned())
+}
+
 /// Lists the addresses that a page has in `attribute`, without the session's base path.
 fn list_addresses(pages: &Pages, response: &RestResponse, attribute: &str) -> Vec<String> {
     let text = response.text();
@@ -197,6 +206,7 @@ async fn try_every_route(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
                 .push(format!("{visitor:?} gets {} for {} {}: {alert}", response.status, route.method, route.path));
         }
 
+        violations.extend(find_jargon(&response).map(|alert| format!("{} {} says: {alert}", route.method, route.path)));
         violations.extend(list_forbidden_links(visitor, &pages, &response));
         if visitor.role == Role::SuperAdministrator
             && visitor.reach == Reach::Account

@@ -187,7 +187,7 @@ async fn one_proposal_brings_back_all_that_was_lost() {
 }
 
 /// Logs in with an issuer's JWT.
-async fn log_in(cluster: &AppCluster, signer: &Signer, name: &str, claims: serde_json::Value) -> Person {
+pub(super) async fn log_in(cluster: &AppCluster, signer: &Signer, name: &str, claims: serde_json::Value) -> Person {
     let person = cluster.connect(name, "").await;
     let audiences = cluster.json("issuer audiences").await;
     let jwt = cluster.dir.join("jwt");

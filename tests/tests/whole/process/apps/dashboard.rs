@@ -1,9 +1,32 @@
 //! The dashboard's pages about apps.
 
-use tests::support::apps::{SharedCluster, assert_contains};
+mod access;
+mod consequences;
+mod forms;
+mod overview;
+
+use tests::{
+    clients::{Pages, RestResponse},
+    support::apps::{SharedCluster, assert_contains},
+};
 
 fn account_path(cluster: &SharedCluster, rest: &str) -> String {
     format!("/accounts/{}{rest}", cluster.account)
+}
+
+/// Returns the page to which a successful form leads.
+async fn follow(pages: &Pages, response: RestResponse) -> String {
+    let location = response.header("location").unwrap_or_else(|| panic!("{}", response.text()));
+    pages.get(location.strip_prefix(&pages.base).unwrap()).await.text()
+}
+
+/// Reviews a draft of the app `shop`, and returns the response to saving it.
+async fn save_draft(cluster: &SharedCluster, pages: &Pages, draft: &[(&str, &str)]) -> RestResponse {
+    let path = account_path(cluster, "/apps/worker/shop/values");
+    let draft = [draft, &[("store", "shop")]].concat();
+    let review = pages.post(&path, &draft).await.text();
+    let (base, accepted) = (find_base(&review), Pages::find_values(&review, "accepted").join("\n"));
+    pages.post(&path, &[&draft[..], &[("base", &base), ("accepted", &accepted)]].concat()).await
 }
 
 /// Finds the name of the field that replaces a variable's value.
@@ -20,15 +43,14 @@ async fn project_page_marks_the_names_that_an_environment_lacks() {
     cluster.create_app("shop-dev", "DB=dev-value\nDEBUG=1\n", "--project shop --environment dev").await;
 
     let form = [
-        ("kind", "worker"),
         ("name", "shop-prod"),
         ("project", "shop"),
         ("environment", "prod"),
         ("value", "DB=prod-value\nNODE_OPTIONS=--x\n"),
     ];
     let preview = pages.post(&account_path(&cluster, "/new-app"), &form).await.text();
-    assert_contains(&preview, &["will be allowed", "in_one_change"]);
-    let confirmed = [&form[..], &[("confirm", "yes"), ("in_one_change", "yes")]].concat();
+    assert_contains(&preview, &["will be allowed"]);
+    let confirmed = [&form[..], &[("confirm", "yes")]].concat();
     let created = pages.post(&account_path(&cluster, "/new-app"), &confirmed).await;
     assert_contains(created.header("location").unwrap(), &["/apps/worker/shop-prod"]);
 
@@ -111,7 +133,7 @@ async fn pages_of_a_store_and_a_consumer_link_to_their_own_app() {
 
 /// Finds the base in the button that confirms a review.
 pub(super) fn find_base(review: &str) -> String {
-    review.split_once("name=\"base\" value=\"").unwrap().1.split('"').next().unwrap().to_owned()
+    Pages::find_values(review, "base").pop().unwrap_or_else(|| panic!("{review}"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,10 +149,12 @@ async fn draft_is_reviewed_and_saved_whole_or_not_at_all() {
     assert!(!page.contains("-value<"), "the page shows a secret");
     let [db, port, common, gone] = ["DB", "PORT", "COMMON", "GONE"].map(|name| find_field(&page, name));
     let gone = gone.replace("secret:", "delete:");
-    let submit = async |base: &str| {
+    let submit = async |review: &str| {
+        let [base, accepted] = ["base", "accepted"].map(|name| Pages::find_values(review, name).join("\n"));
         let edits = [(db.as_str(), "new"), (&port, "8080"), (&common, "own"), (&gone, "yes")];
-        let others = [("store", "shop"), ("name:1", "ADDED"), ("value:1", "added"), ("base", base)];
-        pages.post(&format!("{path}/values"), &[edits, others].concat()).await
+        let others =
+            [("store", "shop"), ("name:1", "ADDED"), ("value:1", "added"), ("base", &base), ("accepted", &accepted)];
+        pages.post(&format!("{path}/values"), &[&edits[..], &others].concat()).await
     };
     let names = "DB KEPT PORT COMMON GONE ADDED";
 
@@ -141,11 +165,11 @@ async fn draft_is_reviewed_and_saved_whole_or_not_at_all() {
     );
 
     cluster.expect(0, "other", "secret set shop/DB --wait").await;
-    let review = submit(&find_base(&review)).await.text();
+    let review = submit(&review).await.text();
     assert_contains(&review, &["Nothing was saved", "has changed since you opened this page", "Overwrite and save"]);
     assert_eq!(cluster.print_variables("shop", "", names).await.stdout, "other\nkept-value\n80\nshared-value\nx\n");
 
-    assert_eq!(submit(&find_base(&review)).await.status, 303);
+    assert_eq!(submit(&review).await.status, 303);
     cluster.create_token("shop").await;
     assert_eq!(cluster.print_variables("shop", "", names).await.stdout, "new\nkept-value\n8080\nown\nadded\n");
 }
@@ -181,11 +205,11 @@ async fn review_names_each_secret_of_a_rollout_that_saving_would_end() {
     assert_eq!(page.matches("is rolling out").count(), 2);
     let review =
         pages.post(&format!("{path}/values"), &[("store", "shop"), (&find_field(&page, "A"), "3")]).await.text();
-    assert_contains(&review, &["A</code> is in a rollout", "B</code> is in a rollout", "Overwrite and save"]);
+    assert_contains(&review, &["this ends the rollout of ", "A", "B"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn corrected_binding_form_serves_the_corrected_value() {
+async fn binding_form_creates_its_secret_in_a_step_of_its_own() {
     let cluster = SharedCluster::join().await;
     let pages = cluster.sign_in().await;
     cluster.create_app("shop", "A=1\n", "").await;
@@ -194,14 +218,17 @@ async fn corrected_binding_form_serves_the_corrected_value() {
 
     let path = account_path(&cluster, "/consumers/worker/shop/bind");
     let form = [("target", "new"), ("store", "keys"), ("name", "KEY")];
-    let failed = pages.post(&path, &[&form[..], &[("variable", "TAKEN"), ("value", "first")]].concat()).await.text();
-    let created = failed.split("name=\"created\" value=\"").nth(1).expect(&failed).split('"').next().unwrap();
-    let created = created.replace("&quot;", "\"");
+    let created = pages.post(&path, &[&form[..], &[("variable", "TAKEN"), ("value", "only")]].concat()).await;
+    assert_contains(
+        &follow(&pages, created).await,
+        &["Add the binding next", "value=\"TAKEN\"", "value=\"KEY\" checked"],
+    );
 
-    let corrected = [("variable", "FREE"), ("value", "second"), ("created", &created)];
-    let bound = pages.post(&path, &[&form[..], &corrected].concat()).await;
-    assert!(bound.header("location").is_some(), "{}", bound.text());
-    cluster.until_prints(&format!("get shop FREE {}", cluster.as_reader("shop")), "second").await;
+    let bind =
+        async |variable| pages.post(&path, &[("store", "keys"), ("secret", "KEY"), ("variable", variable)]).await;
+    assert_contains(&bind("TAKEN").await.text(), &["already has a binding named TAKEN", "data-field=\"variable\""]);
+    follow(&pages, bind("FREE").await).await;
+    cluster.until_prints(&format!("get shop FREE {}", cluster.as_reader("shop")), "only").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -242,6 +269,6 @@ async fn new_value_form_offers_to_leave_a_built_value_outdated() {
 
     let path = account_path(&cluster, "/stores/shop/secrets/PW/value");
     assert_contains(&pages.post(&path, &[("value", "new")]).await.text(), &["URL would still", "leave_outdated"]);
-    let written = pages.post(&path, &[("value", "new"), ("leave_outdated", "yes")]).await;
-    assert_contains(&written.text(), &["Saved with warnings", "still contains version 1"]);
+    let form = [("value", "new"), ("leave_outdated", "yes")];
+    assert_eq!(pages.post_past(&path, &form, &["still contains version 1"]).await.status, 303);
 }

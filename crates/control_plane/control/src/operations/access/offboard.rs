@@ -4,18 +4,19 @@
 //! The person may create a credential while this runs. So it plans again after each round, and succeeds only when the
 //! newest state has nothing left to remove. A new credential cannot hide, because it records its chain of creators.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures::{FutureExt, StreamExt, stream};
 use state::{
     AccessItem, CommandBody, CommandKind, Principal, State,
+    limits::OFFBOARDED_STORES_MAX,
     review::{Person, Relation},
 };
 use types::UnixMillis;
 use wire::{ErrorKind, v1};
 
 use super::{
-    person::{concerns_caller, descends_from_caller, parse_name},
+    person::{Stores, concerns_caller, descends_from_caller, find_readable_stores, parse_name},
     scan_newest_state,
 };
 use crate::{
@@ -33,6 +34,8 @@ struct Plan {
     revocations: Vec<CommandBody>,
     /// These run last. Deleting a member also removes its tokens and grants, whose own revocations would then fail.
     member_deletions: Vec<CommandBody>,
+    /// What the person can read so far.
+    stores: Stores,
     reply: v1::OffboardReply,
 }
 
@@ -52,6 +55,7 @@ async fn remove_until_done(
     call: Call,
     message: v1::OffboardRequest,
 ) -> Result<v1::OffboardReply, ApiError> {
+    let person = parse_name(&message.person)?;
     for _ in 0..ROUNDS_MAX {
         let message = message.clone();
         let plan =
@@ -59,6 +63,14 @@ async fn remove_until_done(
                 .await?;
         if plan.revocations.is_empty() && plan.member_deletions.is_empty() {
             return Ok(plan.reply);
+        }
+
+        // One store more than fits marks the list as incomplete.
+        let stores = Vec::from_iter(plan.stores.into_iter().take(OFFBOARDED_STORES_MAX + 1));
+        let has_stores = !stores.is_empty();
+        let note = CommandBody::NoteOffboarding { person: person.clone(), stores };
+        if has_stores && note.level() <= core.consensus.local_state().feature_level()? {
+            core.propose_own(note).await?;
         }
 
         let revoked = propose_all(&core, &call, plan.principal, plan.revocations).await;
@@ -89,7 +101,12 @@ fn plan_removals(
     let person = Person::find(state, &entries, parse_name(&message.person)?.as_str())?;
 
     let reply = v1::OffboardReply { receipt: Some(state.position().into()), ..Default::default() };
-    let mut plan = Plan { principal: caller.principal(), revocations: Vec::new(), member_deletions: Vec::new(), reply };
+    let paths = entries.iter().filter(|entry| person.relation_to(entry).is_some()).flat_map(|entry| &entry.paths);
+    let paths = BTreeSet::from_iter(paths.filter(|path| concerns_caller(caller, path)).cloned());
+    let stores = find_readable_stores(state, caller, &paths)?;
+
+    let mut plan =
+        Plan { principal: caller.principal(), revocations: Vec::new(), member_deletions: Vec::new(), stores, reply };
     for entry in entries {
         let is_removed = match person.relation_to(&entry) {
             Some(Relation::Own) => true,

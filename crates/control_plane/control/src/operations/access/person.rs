@@ -9,7 +9,7 @@ use state::{
     read_all_pages,
     review::{AccessEntry, AccessPath, CreatorIndex, Person, Relation, Reviewer, ValueAccess},
 };
-use types::{PrincipalName, UnixMillis};
+use types::{AccountId, PrincipalName, StoreId, UnixMillis};
 use wire::{parse, v1};
 
 use super::{Review, may_list_entry, show};
@@ -33,7 +33,7 @@ pub(super) fn review(
 
     let name = parse_name(name)?;
     let (person, entries) = index.lock().find_person(state, now, name.as_str())?;
-    let review = review_entries(state, caller, now, &person, entries)?;
+    let mut review = review_entries(state, caller, now, &person, entries)?;
 
     let review_all = || {
         let all = state.list_access(now).ok()?;
@@ -43,6 +43,16 @@ pub(super) fn review(
         review_all().is_none_or(|whole| (&whole.entries, &whole.summary) == (&review.entries, &review.summary)),
         "the index of creators has changed a review"
     );
+
+    if let Some(offboarded) = state.offboarded(&name)? {
+        let former_stores = name_stores(state, caller, &offboarded.stores)?;
+        // Otherwise a tenant would learn who has left another account.
+        if !former_stores.is_empty() {
+            let (offboarded_ms, former_stores_incomplete) = (offboarded.time.get(), offboarded.is_incomplete);
+            review.summary =
+                v1::ListAccessReply { former_stores, offboarded_ms, former_stores_incomplete, ..review.summary };
+        }
+    }
     Ok(review)
 }
 
@@ -88,7 +98,7 @@ fn review_entries(
         review.entries.insert(entry.item.key(), v1::AccessEntry { relation: relation.to_owned(), ..shown });
     }
 
-    review.summary.stores = list_readable_stores(state, caller, &all_paths)?;
+    review.summary.stores = name_stores(state, caller, &find_readable_stores(state, caller, &all_paths)?)?;
     Ok(review)
 }
 
@@ -154,10 +164,15 @@ fn summarize_access(entry: &AccessEntry, now: UnixMillis) -> ValueAccess {
     access
 }
 
-/// Names the stores that any of `paths` can read, among those that the caller sees.
-fn list_readable_stores(state: &State, caller: &Caller, paths: &BTreeSet<AccessPath>) -> Result<Vec<String>, ApiError> {
+pub(super) type Stores = BTreeSet<(AccountId, StoreId)>;
+
+/// Finds the stores that any of `paths` can read, in the accounts that the caller sees.
+pub(super) fn find_readable_stores(
+    state: &State,
+    caller: &Caller,
+    paths: &BTreeSet<AccessPath>,
+) -> Result<Stores, ApiError> {
     let mut reviewer = Reviewer::new(state);
-    let mut names = Vec::new();
 
     // Most paths name their stores. Only the others have to be tried on every store.
     let mut named = BTreeSet::new();
@@ -177,7 +192,7 @@ fn list_readable_stores(state: &State, caller: &Caller, paths: &BTreeSet<AccessP
     }
 
     for account in read_all_pages(|after| state.accounts(after, PAGE_MAX, |id| caller.sees_account(id))) {
-        let (account, record) = account?;
+        let (account, _) = account?;
         if !broad.is_empty() {
             for store in read_all_pages(|after| state.stores(account, after, PAGE_MAX, |_| true)) {
                 let (store, _) = store?;
@@ -194,18 +209,34 @@ fn list_readable_stores(state: &State, caller: &Caller, paths: &BTreeSet<AccessP
         for store in
             read_all_pages(|after| state.deleted_stores(account, after, PAGE_MAX, |id| caller.sees_store(account, id)))
         {
-            let (store, deleted) = store?;
+            let (store, _) = store?;
             for path in paths {
                 if reviewer.could_read_deleted(path, account, store)? {
-                    names.push(format!("{}/{} (deleted)", record.name, deleted.record.store.name));
+                    named.insert((account, store));
                     break;
                 }
             }
         }
     }
 
-    for (account, store) in named.into_iter().filter(|(account, store)| caller.sees_store(*account, *store)) {
-        names.push(state.name_scope(GrantScope::Store(account, store))?);
+    Ok(named)
+}
+
+/// Names the stores that the caller sees.
+fn name_stores(state: &State, caller: &Caller, stores: &Stores) -> Result<Vec<String>, ApiError> {
+    let mut names = Vec::new();
+    for &(account, store) in stores.iter().filter(|(account, store)| caller.sees_store(*account, *store)) {
+        match (state.store(store)?, state.deleted_store_record(account, store)?) {
+            (None, Some(deleted)) => {
+                names.push(format!(
+                    "{}/{} (deleted)",
+                    state.name_scope(GrantScope::Account(account))?,
+                    deleted.store.name
+                ));
+            }
+            (None, None) => {}
+            (Some(_), _) => names.push(state.name_scope(GrantScope::Store(account, store))?),
+        }
     }
     names.sort();
     Ok(names)

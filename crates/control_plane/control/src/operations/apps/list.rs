@@ -1,19 +1,22 @@
 //! Lists apps: by name for the API, and by project for the dashboard. Variables are counted only for the apps shown.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use state::{
     GrantScope, RecordError, Right, State, VariableSurvey,
     record::{AppRecord, DeletedAppRecord, Place},
 };
-use types::{AccountId, ConsumerRef};
+use types::{AccountId, ConsumerRef, StoreId};
 use wire::{
     internal::{self, find_apps_request::By},
     parse::{self, AccountTarget},
     v1,
 };
 
-use crate::caches::projects::{ListedApp, find_project};
+use crate::caches::projects::{ListedApp, find_project, name_environment, rank_environment};
 use crate::{
     core::Core,
     error::ApiError,
@@ -86,20 +89,52 @@ async fn list_projects(
         let listed = projects.iter().filter(is_listed);
 
         let total = if lists_all { projects.len() } else { listed.clone().count() } as u64;
-        let mut reply = internal::ListProjectsReply { projects: Vec::new(), total };
+        let mut reply = internal::ListProjectsReply { total, ..Default::default() };
         let mut survey = VariableSurvey::new(&state);
         for apps in listed.skip(window.skip as usize).take(window.take as usize) {
             let visible = apps.iter().filter(is_visible);
             let total = visible.clone().count() as u64;
-            let show = |app: &ListedApp| show_counted(&state, &mut survey, &app.consumer, &app.record);
             // If the apps do not all fit, show those that were searched for.
             let is_shown = |app: &&ListedApp| total <= window.take || app.matches(&search);
-            let apps = visible.filter(is_shown).take(window.take as usize).map(show).collect::<Result<_, _>>()?;
-            reply.projects.push(internal::Project { apps, total });
+            let shown = Vec::from_iter(visible.filter(is_shown).take(window.take as usize));
+
+            let missing = count_missing(&mut survey, &shown, |store| caller.sees_store(account, store))?;
+            let apps = shown.iter().map(|app| show_counted(&state, &mut survey, &app.consumer, &app.record));
+            reply.projects.push(internal::Project { apps: apps.collect::<Result<_, _>>()?, total, missing });
         }
+
+        let apps = reply.projects.iter().flat_map(|project| &project.apps);
+        reply.environments.extend(BTreeSet::from_iter(apps.map(|app| app.environment.clone())));
+        reply.environments.retain(|name| !name.is_empty());
+        reply.environments.sort_by_cached_key(|name| rank_environment(name));
         Ok(reply)
     };
     run_scan(list).await
+}
+
+/// Compares each app with the same program in the project's other environments. If an environment has several apps, those
+/// are one program whose names differ only by their environments, such as `api-dev` and `api-prod`.
+fn count_missing(
+    survey: &mut VariableSurvey<'_>,
+    apps: &[&ListedApp],
+    is_visible: impl Fn(StoreId) -> bool,
+) -> Result<Vec<u32>, RecordError> {
+    let is_one_program = BTreeSet::from_iter(apps.iter().map(|app| &app.record.environment)).len() == apps.len();
+    let mut programs = BTreeMap::<String, Vec<usize>>::new();
+    for (index, app) in apps.iter().enumerate().filter(|(_, app)| app.record.environment.is_some()) {
+        let stem = app.consumer.name.as_str().replace(name_environment(&app.record), "");
+        let stem = if is_one_program { "" } else { stem.trim_matches(['-', '_']) };
+        programs.entry(stem.to_owned()).or_default().push(index);
+    }
+
+    let mut missing = vec![0; apps.len()];
+    for indexes in programs.into_values().filter(|indexes| indexes.len() > 1) {
+        let compared = Vec::from_iter(indexes.iter().map(|&index| (&apps[index].consumer, &apps[index].record)));
+        for (index, count) in indexes.into_iter().zip(survey.count_missing(&compared, &is_visible)?) {
+            missing[index] = count as u32;
+        }
+    }
+    Ok(missing)
 }
 
 async fn find(

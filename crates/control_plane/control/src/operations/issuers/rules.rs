@@ -55,6 +55,12 @@ fn parse_claims(claims: Vec<v1::Claim>) -> Result<Claims, FieldError> {
         if pointer == "/" || !pointer.chars().chain(value.chars()).all(types::is_visible) {
             return Err(FieldError::new("claims", "has a claim without a name, or an invisible character"));
         }
+        if name.trim() != name || value.trim() != value {
+            return Err(FieldError::new(
+                "claims",
+                "has a space before or after a name or value, so it would never match",
+            ));
+        }
         if parsed.insert(pointer, value).is_some() {
             return Err(FieldError::new("claims", "lists a claim twice: create one rule per value"));
         }

@@ -2,19 +2,16 @@
 
 use display::apps::{describe_outdated, describe_unreported, list_notes};
 use maud::{Html, html};
-use wire::{
-    rpc::Rpc,
-    v1::{self, list_access_request::Target},
-};
+use wire::v1::{self, list_access_request::Target};
 
 use super::{
-    By, LABELS, begin_page, find, history, label_in_project, make_url, name_of, render_label_fields, review::Editing,
-    shows_history, url_of, values,
+    By, LABELS, begin_page, find, history, label_in_project, list_allowed, make_url, name_of, render_label_fields,
+    review::Editing, shows_history, url_of, values,
 };
 use crate::{
-    pages::{access, consumers, services},
+    pages::{access, consumers, rollouts, services},
     problem::Problem,
-    request::{PageRequest, PageResult, ROWS, add_query, encode, finish},
+    request::{Allowed, PageRequest, PageResult, ROWS, add_query, encode, finish},
     ui::{
         self, Tone,
         form::{Form, checkbox, input, submit},
@@ -25,16 +22,18 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let reply = request.call(v1::ShowAppRequest { consumer: consumers::consumer_ref(request)? }).await?;
     let app = reply.app.clone().unwrap_or_default();
     let name = name_of(&app);
-    let editing = choose_editing(request, &app, reply.is_protected);
-    let (environments, editing) = futures::try_join!(render_environments(request, &app), editing)?;
+    let (environments, allowed) = futures::try_join!(render_environments(request, &app), list_allowed(request, &app))?;
+    let editing = Editing::choose(&allowed, reply.is_protected);
+    // Without its store, only a role for the account covers the app.
+    let may_delete = allowed.may::<v1::DeleteAppRequest>() || request.may::<v1::DeleteAppRequest>();
 
     let actions = html! {
         a.button href=(services::make_url(request, "")) { "Bindings and tokens" }
-        @if request.may_within::<v1::RenameAppRequest>() && request.may_within::<v1::MoveStoreRequest>() {
+        @if allowed.may::<v1::RenameAppRequest>() && allowed.may::<v1::MoveStoreRequest>() {
             (render_edit_dialog(request, &app))
             (render_rename_dialog(request, &app))
         }
-        @if request.may_within::<v1::DeleteAppRequest>() { (render_delete_dialog(request, &name, reply.store_is_shared)) }
+        @if may_delete { (render_delete_dialog(request, &name, reply.store_is_shared)) }
     };
 
     let page = begin_page(request, &name).lead(render_lead(request, &app, reply.is_protected)).actions(actions);
@@ -43,11 +42,13 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         return page.command(request.command(format!("app history {name}"))).show(html! { (environments) (changes) });
     }
 
-    let variables = values::render_card(request, &app, &reply.variables, editing);
-    let (variables, readers) = futures::try_join!(variables, render_readers(request, &app))?;
+    let variables = values::render_card(request, &app, &reply.variables, editing, &allowed);
+    let (variables, readers, rollouts) =
+        futures::try_join!(variables, render_readers(request, &app), render_rollouts(request, &app, &allowed))?;
     page.command(request.command(format!("app show {name}"))).show(html! {
         (environments)
         @for note in list_notes(&reply) { (render_note(&ui::capitalise(&note))) }
+        (rollouts)
         (variables)
         (ui::card("Instances with old values", html! {}, render_outdated(&reply)))
         (ui::card("Who can read it", html! {}, readers))
@@ -55,17 +56,21 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     })
 }
 
-async fn choose_editing(request: &PageRequest, app: &v1::App, is_protected: bool) -> Result<Editing, Problem> {
-    if app.store_name.is_empty() {
-        return Ok(Editing::Nothing);
+/// Renders the running rollouts of the app's own variables, and the last one if it was just promoted or can be retried.
+async fn render_rollouts(request: &PageRequest, app: &v1::App, allowed: &Allowed) -> Result<Html, Problem> {
+    let all = rollouts::fetch_all(request).await?;
+    let mut cards = Vec::new();
+    let mut is_running = false;
+    for (index, rollout) in all.iter().filter(|rollout| rollout.store_id == app.store_id).enumerate() {
+        is_running |= rollout.ended_ms == 0;
+        let is_news = index == 0
+            && (request.query.has("done") && rollouts::is_recent(rollout)
+                || rollouts::can_retry(request, rollout).await?);
+        if rollout.ended_ms == 0 || is_news {
+            cards.push(rollouts::render_card(request, rollout, allowed.may::<v1::SteerRolloutRequest>()).await?);
+        }
     }
-
-    let (needed, editing) = match is_protected {
-        true => (v1::DecideProposalRequest::OPERATION, Editing::Propose),
-        false => (v1::WriteSecretsRequest::OPERATION, Editing::Write),
-    };
-    let allowed = request.call(v1::ListAllowedRequest { account: request.account_id(), store: app.store_id.clone() });
-    Ok(if allowed.await?.operations.iter().any(|operation| operation == needed) { editing } else { Editing::Nothing })
+    Ok(html! { div.regions #rollouts data-renewed[is_running] { @for card in cards { (card) } } })
 }
 
 /// Renders a tab for each app of the project. Switching keeps the view.
@@ -134,11 +139,11 @@ fn render_rename_dialog(request: &PageRequest, app: &v1::App) -> Html {
 fn render_delete_dialog(request: &PageRequest, name: &str, store_is_shared: bool) -> Html {
     let store = if store_is_shared { "Its store stays, because others bind it." } else { "So is its store." };
     let text = html! {
-        p { "Its bindings, tokens and issuer rules are deleted with it. " (store) }
+        p { "Its programs can no longer read their variables. Its bindings, tokens and issuer rules are deleted with it. " (store) }
         p {
             (ui::with_code(&format!(
-                "`cinnabar app delete {name} --undo` restores all but the credentials during the retention period. \
-                 The `[[peer]]` rules on your machines stay: remove them with `cinnabar app deny {name}`."
+                "You can restore all but the tokens and rules during the retention period. \
+             The `[[peer]]` rules on your machines stay: remove them with `cinnabar app deny {name}`."
             )))
         }
     };
@@ -220,7 +225,7 @@ async fn render_readers(request: &PageRequest, app: &v1::App) -> Result<Html, Pr
 pub(crate) async fn rename(request: &PageRequest) -> PageResult {
     let consumer = consumers::consumer_ref(request)?;
     let name = request.form.text("name");
-    let renamed = display::format_consumer(consumer.as_ref().map_or(0, |consumer| consumer.kind), &name);
+    let renamed = display::format_consumer(consumer.as_ref().map_or(0, |consumer| consumer.kind), &encode(&name));
 
     let reply = request.call(v1::RenameAppRequest { consumer, name, request_id: request.form.request_id() }).await?;
     finish(&request.account_url(&format!("/apps/{renamed}")), "saved", reply.receipt)
@@ -263,5 +268,6 @@ pub(crate) async fn allow(request: &PageRequest) -> PageResult {
 pub(crate) async fn delete(request: &PageRequest) -> PageResult {
     let message =
         v1::DeleteAppRequest { consumer: consumers::consumer_ref(request)?, request_id: request.form.request_id() };
-    finish(&request.account_url("/apps"), "app-deleted", request.call(message).await?.receipt)
+    let next = add_query(&request.account_url("/apps"), &[("undo", &consumers::name(request))]);
+    finish(&next, "app-deleted", request.call(message).await?.receipt)
 }

@@ -7,6 +7,7 @@
 //! | `secret:ETAG:NAME`, `plain:ETAG:NAME` | a new value. The etag is empty for the override of a shared value. |
 //! | `delete:ETAG:NAME` | deletes the app's own secret |
 //! | `name:N`, `value:N`, `is_plain:N` | an added row |
+//! | `now` | skips the default rollout plan |
 //! | `base` | the base of the plan that the user has confirmed |
 
 use std::collections::BTreeMap;
@@ -18,10 +19,13 @@ use wire::v1::{self, ChangeAction, VariableOrigin};
 use super::{make_url, review};
 use crate::{
     fields::Fields,
-    pages::consumers,
+    pages::{consumers, rollouts},
     problem::{LEAVE_OUTDATED, Problem},
-    request::{PageRequest, PageResult, finish},
-    ui::{self, value::check_is_readable},
+    request::{PageRequest, PageResult, finish_write},
+    ui::{
+        self,
+        value::{check_is_filled, check_is_readable},
+    },
 };
 
 /// Drops the quotes, which a browser would escape in a field's name.
@@ -40,7 +44,13 @@ impl Draft {
         let form = &request.form;
         let store = Some(request.store_named(&form.text("store")));
         let leave_outdated = form.has(LEAVE_OUTDATED);
-        let write = v1::WriteSecretsRequest { store, skip_unchanged: true, leave_outdated, ..Default::default() };
+        let write = v1::WriteSecretsRequest {
+            store,
+            skip_unchanged: true,
+            leave_outdated,
+            plan: rollouts::read_skip(form),
+            ..Default::default()
+        };
         let mut draft = Self { write, seen: BTreeMap::new() };
 
         for field in form.names() {
@@ -51,9 +61,11 @@ impl Draft {
                     draft.note_seen(name, etag)?;
                     draft.write.delete.push(v1::SecretDeletion { name: name.to_owned(), ..Default::default() });
                 }
-                ["name", row] => draft.add(form, field, row)?,
                 _ => {}
             }
+        }
+        for (field, row) in form.names().filter_map(|field| Some((field, field.strip_prefix("name:")?))) {
+            draft.add(form, field, row)?;
         }
 
         if draft.seen.is_empty() {
@@ -71,17 +83,23 @@ impl Draft {
 
         let value_field = format!("value:{row}");
         let is_plain = form.has(&format!("is_plain:{row}"));
-        if !is_plain && !form.has(&value_field) {
-            return Err(Problem::invalid(&value_field, format!("Enter a value for {name}.")));
+        if !is_plain {
+            check_is_filled(form, form.bytes(&value_field)).map_err(|problem| problem.after(&format!("{name}:")))?;
         }
-        self.put(form, &value_field, "", &name, is_plain)
+
+        // To delete a name and add it again is to replace its value.
+        let deleted =
+            self.write.delete.extract_if(.., |deletion| name_variable(&deletion.name) == name_variable(&name));
+        let etag = if deleted.count() > 0 { self.seen.remove(&name_variable(&name)) } else { None };
+        self.put(form, &value_field, &etag.unwrap_or_default(), &name, is_plain)
+            .map_err(|problem| problem.or_at_field(field))
     }
 
     fn put(&mut self, form: &Fields, field: &str, etag: &str, name: &str, plain: bool) -> Result<(), Problem> {
         self.note_seen(name, etag)?;
         let value = form.lines(field);
         check_is_readable(form, &value).map_err(|problem| problem.after(&format!("{}:", escape_invisible(name))))?;
-        let put = v1::SecretPut { name: name.to_owned(), value, plain, allow_empty: plain, ..Default::default() };
+        let put = v1::SecretPut { name: name.to_owned(), value, plain, allow_empty: true, ..Default::default() };
         self.write.put.push(put);
         Ok(())
     }
@@ -107,16 +125,11 @@ impl Draft {
         Ok(review::render(request, &plan, &Vec::from_iter(conflicts), "Save"))
     }
 
-    /// Describes the change that a row would overwrite, if the user has not seen it or it is still rolling out.
+    /// Describes the change that a row would overwrite, if the user has not seen it.
     fn find_conflict(&self, row: &v1::SecretChange, current: Option<&v1::VariableSource>) -> Option<Html> {
         if row.action() == ChangeAction::Unchanged {
             return None;
         }
-        // This includes the other secrets of that rollout.
-        if let Some(staged) = current.filter(|current| current.staged) {
-            return Some(html! { code { (row.name) } " is in a rollout, which would end." (describe_writer(staged)) });
-        }
-
         let seen = self.seen.get(&name_variable(&row.name))?;
         let what = match (row.action(), current) {
             (ChangeAction::Added, _) if seen.is_empty() => return None,
@@ -146,9 +159,9 @@ pub(crate) async fn send(request: &PageRequest) -> PageResult {
     };
 
     let write = v1::WriteSecretsRequest { base, request_id: request.form.request_id(), ..draft.write.clone() };
-    let written = request.api.call(write).await;
+    let written = request.call(write).await;
     review::conclude(request, written, draft.review(request), |reply| {
-        finish(&make_url(request, ""), if reply.rollout.is_some() { "staged" } else { "saved" }, reply.receipt)
+        finish_write(&make_url(request, ""), "saved", &reply)
     })
     .await
 }

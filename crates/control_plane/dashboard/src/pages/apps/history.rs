@@ -81,7 +81,7 @@ pub(crate) async fn roll_back(request: &PageRequest) -> PageResult {
 
     let Some(base) = review::read_confirmed_base(request) else { return review::show(request, render_review().await?) };
     let confirmed = v1::RollBackAppRequest { base, request_id: request.form.request_id(), ..message.clone() };
-    let result = request.api.call(confirmed).await;
+    let result = request.call(confirmed).await;
     review::conclude(request, result, render_review(), |reply| {
         finish(&make_url(request, "?view=history"), "rolled-back", reply.receipt)
     })

@@ -2,18 +2,14 @@
 
 use display::changes::{REWRITE_NOTE, count_changes, describe_sides, list_remarks, name_action, name_secret};
 use maud::{Html, html};
-use wire::{
-    PublicError,
-    v1::{self, ChangeAction},
-};
+use wire::v1::{self, ChangeAction};
 
 use crate::{
-    pages::proposals,
-    problem::{Problem, keep_leave_outdated},
-    request::{PageRequest, PageResult, finish},
+    problem::{PROPOSE, Problem, keep_answers, render_warnings},
+    request::{Allowed, PageRequest, PageResult},
     ui::{
         self, Tone,
-        form::{Form, input, make_id},
+        form::{Form, make_id},
         frame::show_outcome,
     },
 };
@@ -29,9 +25,17 @@ pub(super) enum Editing {
 }
 
 impl Editing {
+    pub(super) fn choose(allowed: &Allowed, is_protected: bool) -> Self {
+        match is_protected {
+            true if allowed.may::<v1::DecideProposalRequest>() => Self::Propose,
+            false if allowed.may::<v1::WriteSecretsRequest>() => Self::Write,
+            _ => Self::Nothing,
+        }
+    }
+
     pub(super) fn make_form(self, action: String) -> Form {
         let form = Form::new(action, "");
-        if self == Self::Propose { form.with(proposals::PROPOSE, "yes") } else { form }
+        if self == Self::Propose { form.with(PROPOSE, "yes") } else { form }
     }
 }
 
@@ -41,7 +45,11 @@ pub(super) fn render_dialog(title: &str, fields: Html) -> Html {
     html! {
         dialog.review id=(id) aria-label=(title) {
             header { h2 { (title) } button.quiet type="button" commandfor=(id) command="close" { "Back" } }
-            div.fields { div.outcome {} (fields) }
+            div.fields {
+                (fields)
+                div.outcome {}
+                div.again { button.primary { "Review again" } }
+            }
         }
     }
 }
@@ -58,16 +66,13 @@ pub(super) fn render(request: &PageRequest, plan: &v1::ChangePlan, conflicts: &[
                     ul { @for conflict in conflicts { li { (conflict) } } }
                 }))
             }
-            @for warning in request.api.take_warnings() {
-                (ui::callout(Tone::Warn, html! { p { (ui::with_code(&warning)) "." } }))
-            }
+            (render_warnings(&request.api.take_warnings()))
             div.inset { (render_rows(&plan.changes)) }
-            (keep_leave_outdated(&request.form))
+            (keep_answers(request))
             @if is_rewriting { p.hint { (ui::capitalise(REWRITE_NOTE)) "." } }
             @if count == 0 {
                 p { "Nothing would change." }
             } @else if request.api.is_proposing() {
-                (input("Note for the approvers", "note").value(request.form.text("note")).hint("Optional. Never put a secret here."))
                 (render_confirm(&plan.base, "primary", &format!("Propose {}", ui::count(count as u64, "change"))))
             } @else if conflicts.is_empty() {
                 (render_confirm(&plan.base, "primary", &format!("{verb} {}", ui::count(count as u64, "change"))))
@@ -129,33 +134,15 @@ pub(super) fn show(request: &PageRequest, outcome: Html) -> PageResult {
 /// Responds to a confirmed plan. If its base has moved, the response has a new review.
 pub(super) async fn conclude<R>(
     request: &PageRequest,
-    result: Result<R, PublicError>,
+    result: Result<R, Problem>,
     review_again: impl Future<Output = Result<Html, Problem>>,
     on_success: impl FnOnce(R) -> PageResult,
 ) -> PageResult {
-    // The review has shown these.
-    request.api.take_warnings();
-
     match result {
-        Ok(reply) => on_success(reply),
-        Err(error) if error.reason == wire::reason::PROPOSED => {
-            finish(&proposals::make_url(request, error.argument("proposal").unwrap_or_default()), "proposed", None)
-        }
-        Err(error) if error.reason == "plan_outdated" => {
+        Err(problem) if problem.reason() == "plan_outdated" => {
             let message = "Nothing was saved, because a variable has changed during your review. Review it again.";
-            show(request, html! { (Problem::new(error.kind, message).render()) (review_again.await?) })
+            show(request, html! { (Problem::new(problem.kind, message).render()) (review_again.await?) })
         }
-        Err(error) => {
-            let problem = Problem::from(error);
-            let retry = html! {
-                @if request.api.is_proposing() {
-                    (input("Note for the approvers", "note").value(request.form.text("note")))
-                }
-                @if problem.is_undecided() || request.api.is_proposing() {
-                    (render_confirm(&request.form.text("base"), "primary", "Try again"))
-                }
-            };
-            Err(problem.with_offer(retry))
-        }
+        result => on_success(result?),
     }
 }

@@ -13,9 +13,9 @@ use super::{
     review::{self, Editing},
 };
 use crate::{
-    pages::variables,
+    pages::{rollouts, variables},
     problem::Problem,
-    request::{PageRequest, ROWS, encode},
+    request::{Allowed, PageRequest, ROWS, encode},
     ui::{
         self, Tone,
         form::{Form, checkbox},
@@ -32,6 +32,7 @@ struct Table<'a> {
     may_write: bool,
     editing: Editing,
     is_paged: bool,
+    default_plan: Option<v1::RolloutPlan>,
 }
 
 pub(super) async fn render_card(
@@ -39,6 +40,7 @@ pub(super) async fn render_card(
     app: &v1::App,
     all: &[v1::AppVariable],
     editing: Editing,
+    allowed: &Allowed,
 ) -> Result<Html, Problem> {
     let is_cut = all.len() > ROWS as usize;
     let search = request.query.text("search").to_ascii_uppercase().replace('-', "_");
@@ -47,12 +49,15 @@ pub(super) async fn render_card(
     let shown: Vec<_> = found.iter().copied().skip(request.row_offset() as usize).take(ROWS as usize).collect();
 
     let may_write = editing != Editing::Nothing;
-    let table = Table { request, plain: fetch_plain(request, &shown).await?, may_write, editing, is_paged: is_cut };
+    let store = v1::ShowStoreRequest { store: Some(request.store_named(&app.store_id)) };
+    let default_plan = if may_write { request.call(store).await?.default_plan } else { None };
+    let plain = fetch_plain(request, &shown).await?;
+    let table = Table { request, plain, may_write, editing, is_paged: is_cut, default_plan };
     let store_url = |rest| request.account_url(&format!("/stores/{}{rest}", encode(&app.store_name)));
 
     Ok(html! {
         @for variable in all.iter().filter(|variable| variable.status() != VariableStatus::Passed).take(ROWS as usize) {
-            (render_problem(request, app, variable))
+            (render_problem(request, app, variable, allowed))
         }
         section.card data-editor {
             div.toolbar {
@@ -62,7 +67,7 @@ pub(super) async fn render_card(
                         input type="search" name="search" value=(request.query.text("search"))
                             placeholder="Filter" aria-label="Filter by name";
                     }
-                    @if editing == Editing::Write { a.button href=(store_url("/import")) { "Import" } }
+                    @if allowed.may::<v1::WriteSecretsRequest>() { a.button href=(store_url("/import")) { "Import" } }
                     @if table.may_write { button type="button" data-add { "Add variable" } }
                 }
             }
@@ -97,7 +102,7 @@ fn only_source(variable: &v1::AppVariable) -> Option<&v1::VariableSource> {
     }
 }
 
-fn render_problem(request: &PageRequest, app: &v1::App, variable: &v1::AppVariable) -> Html {
+fn render_problem(request: &PageRequest, app: &v1::App, variable: &v1::AppVariable, allowed: &Allowed) -> Html {
     let tone = if variable.status() == VariableStatus::Conflict { Tone::Bad } else { Tone::Warn };
     let explanation = explain_status(&name_of(app), variable).unwrap_or_default();
     let allow = Form::new(make_url(request, "/allow"), "").with("variable", &variable.name);
@@ -105,7 +110,7 @@ fn render_problem(request: &PageRequest, app: &v1::App, variable: &v1::AppVariab
     let body = html! {
         div.notice {
             p { (ui::with_code(&explanation)) "." }
-            @if can_be_allowed(variable) && request.may_within::<v1::ChangeAppRequest>() {
+            @if can_be_allowed(variable) && allowed.may::<v1::ChangeAppRequest>() {
                 (allow.bare(html! { button.small aria-label={ "Allow " (variable.name) } { "Allow" } }))
             }
         }
@@ -141,7 +146,9 @@ impl Table<'_> {
                 button.quiet type="button" data-discard { "Discard" }
                 button.primary data-review { "Review" }
             }
-            (review::render_dialog(&format!("Changes to {}", name_of(app)), render_override()))
+            (review::render_dialog(&format!("Changes to {}", name_of(app)), html! {
+                div.options data-resubmit { (rollouts::render_skip(self.default_plan.as_ref())) (render_override()) }
+            }))
         })
     }
 
@@ -155,7 +162,7 @@ impl Table<'_> {
                     @if variable.status() != VariableStatus::Passed { (render_status(variable.status())) }
                     span.badge.warn data-state hidden {}
                     @if let Some(staged) = source.filter(|source| source.staged) {
-                        small { a href=[self.find_url(staged)] { "A newer value is rolling out" } }
+                        small id={ "staged-" (variable.name) } data-renewed { a href=[self.find_url(staged)] { "A newer value is rolling out" } }
                     }
                     @if own.is_none() { small { "From " (self.link_sources(&variable.sources)) } }
                     @if !variable.hidden.is_empty() { small { "Hides " (self.link_sources(&variable.hidden)) } }

@@ -13,9 +13,10 @@ use wire::{
 
 use super::{make_confirmed_request, read_previewed, to_request_scopes};
 use crate::{
-    problem::{LEAVE_OUTDATED, Problem},
+    pages::rollouts,
+    problem::{LEAVE_OUTDATED, Problem, render_warnings},
     request::PageRequest,
-    ui::{self, Tone, value::read_text_or_file},
+    ui::{self, value::read_text_or_file},
 };
 
 const NAMES_SHOWN: usize = 20;
@@ -87,7 +88,7 @@ impl ImportPlan {
 
     pub(super) fn render_notes(&self) -> Html {
         html! {
-            @for warning in &self.warnings { (ui::callout(Tone::Warn, html! { p { (ui::with_code(warning)) "." } })) }
+            (render_warnings(&self.warnings))
             @if self.is_rewriting { p.hint { (ui::capitalise(REWRITE_NOTE)) "." } }
             input type="hidden" name="base" value=(self.base);
         }
@@ -114,6 +115,7 @@ pub(super) fn make_request<'a>(
         store: Some(request.store()),
         put: entries.map(make_put).collect(),
         skip_unchanged: request.form.has("update"),
+        plan: rollouts::read_skip(&request.form),
         leave_outdated: request.form.has(LEAVE_OUTDATED),
         protect_shared: !request.form.has("force_empty"),
         ..Default::default()
@@ -122,7 +124,8 @@ pub(super) fn make_request<'a>(
 
 /// Makes the changes that the preview has listed, or none.
 pub(super) async fn write(request: &PageRequest, entries: &[Entry]) -> Result<v1::WriteSecretsReply, Problem> {
-    let base = request.form.text("base");
+    let base = display::non_empty(request.form.text("base"))
+        .ok_or_else(|| Problem::invalid("", "Preview the import first."))?;
     let mut message = v1::WriteSecretsRequest { base, ..make_confirmed_request(request, entries) };
     if find_export_mark(request).await?.is_some() {
         let mut etags = read_previewed(request);

@@ -166,15 +166,42 @@ pub(crate) fn check_expiry(view: &View<'_>, expires: Option<UnixMillis>) -> Verd
     }
 }
 
-pub(crate) fn revoke(view: &mut View<'_>, token: TokenId) -> Verdict<ReplyBody> {
+pub(crate) fn revoke(view: &mut View<'_>, identity: &Identity, token: TokenId) -> Verdict<ReplyBody> {
     let Some(hash) = view.read(key::OperatorTokenId { token })? else { return reject_unknown_token(token) };
     let before = list_administrators(view)?;
     if before == [token] {
         return reject(Reason::LastAdministratorToken);
     }
 
+    if view.supports(Feature::RevocationEndsGrace)? {
+        // A caller who has lost the new text of their own token must be able to revoke it, and roll again.
+        let own = identity.operator().map(|caller| caller.token.token_id);
+        for (replaced, hash) in list_replaced(view, hash)?.into_iter().filter(|(replaced, _)| Some(*replaced) != own) {
+            remove(view, replaced, hash)?;
+        }
+    }
     remove(view, token, hash)?;
+    if !before.is_empty() && view.supports(Feature::RevocationEndsGrace)? && list_administrators(view)?.is_empty() {
+        return reject(Reason::LastAdministratorToken);
+    }
     Ok(ReplyBody::OperatorTokenRevoked)
+}
+
+/// Lists the tokens in their grace period that were rolled into this one, directly or not.
+fn list_replaced(view: &View<'_>, hash: [u8; 32]) -> Result<Vec<(TokenId, [u8; 32])>, Halt> {
+    let Some(newer) = view.read(key::OperatorToken { hash })? else { return Ok(Vec::new()) };
+    let line = view.state.first_token(hash)?;
+
+    let mut replaced = Vec::new();
+    for key::TokenRolled { token } in view.state.keys_of(&Prefix::keyspace(Keyspace::TokenRolled)) {
+        if let Some(hash) = view.read(key::OperatorTokenId { token })?
+            && view.state.first_token(hash)? == line
+            && view.read(key::OperatorToken { hash })?.is_some_and(|older| older.created < newer.created)
+        {
+            replaced.push((token, hash));
+        }
+    }
+    Ok(replaced)
 }
 
 /// Removes a token with everything that belongs to it.

@@ -228,7 +228,8 @@ mod tests {
         HistorySize Ingredients Dependant Withdrawal Absence Session SessionOf SessionUntil RecoveryUse RecoveryJob
         Registry NodeName NodeKey FormerNode Departures LastRevoked RuleLogins Login LoginUntil SpentToken NodeMachine
         BarredMachine TokenCopy RequestOutcome Rollout EndedRollout RolloutHealth TokenRolled ReplacedKeys Authors
-        JoinedRules Rotated Ownership SsoUser UsesReadGrants DeletedApp RotatorDetails Proposal ProposalPart Announced";
+        JoinedRules Rotated Ownership SsoUser UsesReadGrants DeletedApp RotatorDetails Proposal ProposalPart Announced
+        Offboarded";
 
     #[test]
     fn every_keyspace_is_watched_or_known_to_be_harmless() {

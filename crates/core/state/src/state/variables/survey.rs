@@ -73,6 +73,45 @@ impl<'a> VariableSurvey<'a> {
         Ok(summary)
     }
 
+    /// Counts for each app the names that it lacks, and that another one gets from a store that `is_visible`.
+    pub fn count_missing(
+        &mut self,
+        apps: &[(&ConsumerRef, &AppRecord)],
+        is_visible: impl Fn(StoreId) -> bool,
+    ) -> Result<Vec<usize>, RecordError> {
+        let mut bindings = Vec::new();
+        for (consumer, _) in apps {
+            bindings.push(self.state.list_binding_targets(consumer)?);
+        }
+        // The names of a store that all of them share are missing nowhere.
+        let is_shared_by_all = |(_, target): &Binding| {
+            apps.iter().zip(&bindings).all(|((_, app), all)| {
+                let is_shared = |other| find_origin(other, Some(app)) == Origin::SharedStore;
+                all.iter().any(|(_, other)| is_shared(other) && other.store() == target.store())
+            }) && matches!(target, BindingTarget::Store { .. })
+        };
+
+        let mut wanted = BTreeSet::new();
+        let mut each = Vec::new();
+        for ((consumer, app), all) in apps.iter().zip(&bindings) {
+            let (common, own): (Vec<_>, Vec<_>) = all.iter().cloned().partition(is_shared_by_all);
+            let mut names = BTreeSet::new();
+            for source in self.list_sources(consumer, app, &own)?.readable {
+                let name = name_variable(&source.name);
+                wanted.extend(is_visible(source.secret).then(|| name.clone()));
+                names.insert(name);
+            }
+            each.push((names, common));
+        }
+
+        let mut counts = Vec::new();
+        for ((consumer, app), (names, common)) in apps.iter().zip(each) {
+            let shared = self.resolve_shared(consumer, app, &common)?;
+            counts.push(wanted.difference(&names).filter(|name| !shared.sources.contains_key(*name)).count());
+        }
+        Ok(counts)
+    }
+
     fn list_sources(
         &self,
         consumer: &ConsumerRef,
