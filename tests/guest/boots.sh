@@ -278,6 +278,7 @@ notices() {
     (cd /etc/cinnabar && follow guides/notices.md 'token create')
     cinnabar cluster ca export >/etc/cinnabar/notify-ca.pem
     echo http://127.0.0.1:8065/hook >/etc/cinnabar/chat.url
+    # shellcheck disable=SC2016 # the backticks are Markdown's
     sed -n '/^```ini/,/^```$/ { /^```/d; s/control-1:.*/secrets.example.com:7400/; p }' "$manual/guides/notices.md" \
         >/etc/systemd/system/cinnabar-notify.service
     follow guides/notices.md 'systemctl enable'
