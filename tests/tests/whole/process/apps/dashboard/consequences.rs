@@ -1,8 +1,8 @@
 //! A change says what it will do before it happens, and can be undone afterwards.
 
 use tests::{
-    process::until,
-    support::apps::{SharedCluster, assert_contains},
+    process::{Fleet, FleetOptions, until},
+    support::apps::{AppCluster, SharedCluster, assert_contains},
 };
 
 use super::{account_path, find_field, follow, save_draft};
@@ -127,7 +127,13 @@ async fn deleted_store_comes_back_with_its_secrets_under_a_free_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restored_secret_has_its_last_read_and_namesakes_differ() {
-    let cluster = SharedCluster::join().await;
+    let options = FleetOptions {
+        dashboard: true,
+        direct: true,
+        edge: "reads_every = '200ms'\n".to_owned(),
+        ..Default::default()
+    };
+    let cluster = AppCluster::from_fleet(Fleet::start_with(1, 1, options).await).await;
     let pages = cluster.sign_in().await;
     cluster.create_app("shop", "DB=first\n", "").await;
     cluster.print_variables("shop", "", "DB").await;
