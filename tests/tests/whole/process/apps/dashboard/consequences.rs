@@ -146,9 +146,10 @@ async fn restored_secret_has_its_last_read_and_namesakes_differ() {
     cluster.ok("secret delete shop/DB --yes").await;
     cluster.expect(0, "second", "secret create shop/DB --comment replacement").await;
     cluster.ok("secret delete shop/DB --yes").await;
-    let list = pages.get(&account_path(&cluster, "/stores/shop?view=deleted")).await.text();
+    let store = format!("/accounts/{}/stores/shop", cluster.account);
+    let list = pages.get(&format!("{store}?view=deleted")).await.text();
     assert_contains(&list, &[&format!("Version 1 of {}", &id[..8]), "replacement"]);
 
-    let restored = pages.post(&account_path(&cluster, &format!("/stores/shop/secrets/{id}/undelete")), &[]).await;
+    let restored = pages.post(&format!("{store}/secrets/{id}/undelete"), &[]).await;
     assert!(!follow(&pages, restored).await.contains("not read"));
 }

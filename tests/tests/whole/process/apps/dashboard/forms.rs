@@ -4,6 +4,8 @@ use tests::support::apps::{SharedCluster, assert_contains};
 
 use super::{account_path, find_field, follow, save_draft};
 
+type Fields<'a> = &'a [(&'a str, &'a str)];
+
 #[tokio::test(flavor = "multi_thread")]
 async fn error_names_its_field_as_the_page_does() {
     let cluster = SharedCluster::join().await;
@@ -13,7 +15,7 @@ async fn error_names_its_field_as_the_page_does() {
     assert_contains(&copy.text(), &["No other store"]);
 
     let staged = [("value", "2"), ("rollout", "stages"), ("stages", "often")];
-    let cases: [(&str, &[(&str, &str)], &str, &str); 8] = [
+    let cases: [(&str, Fields<'_>, &str, &str); 8] = [
         ("/new-app", &[("name", "shop"), ("value", "A=1")], "name", "An app named shop already exists"),
         ("/new-app", &[("name", "blog"), ("project", "no blanks")], "project", "Project: "),
         ("/stores", &[("name", "shop")], "name", "A store named shop already exists"),
