@@ -19,6 +19,8 @@ use crate::{SealError, keys::KEY_BYTES};
 pub(crate) const NONCE_BYTES: usize = 12;
 /// The size of an AES-GCM authentication tag: the full 128 bits.
 pub(crate) const TAG_BYTES: usize = 16;
+/// More stack than HMAC-SHA256 uses. The tests in `tests/seal/stack.rs` fail if it is too little.
+const HASH_STACK_BYTES: usize = 2048;
 
 // Fails to compile if a library stops wiping its state on drop. HMAC cannot be checked directly, because it does not
 // implement `ZeroizeOnDrop`. It consists of two SHA-256 states and a block buffer, which wipe themselves.
@@ -99,6 +101,19 @@ pub(crate) fn open_into(
     let nonce: &Nonce<_> = nonce.try_into().ok()?;
     let tag: &Tag = tag.try_into().ok()?;
     cipher.decrypt_inout_detached(nonce, associated_data, buffer, tag).ok()
+}
+
+/// Runs `hash`, and wipes the stack that it used. A hasher buffers the end of its input, and each move of the hasher
+/// leaves a copy of that buffer behind.
+pub(crate) fn hash_secret(hash: impl FnOnce() -> [u8; 32]) -> [u8; 32] {
+    #[inline(never)]
+    fn run(hash: impl FnOnce() -> [u8; 32]) -> [u8; 32] {
+        hash()
+    }
+
+    let digest = run(hash);
+    zeroize::zeroize_stack::<HASH_STACK_BYTES>();
+    digest
 }
 
 /// A truncated SHA-256 of a file's content. Detects corruption, but not tampering.

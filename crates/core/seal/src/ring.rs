@@ -32,7 +32,7 @@ use crate::{
     Dek, DekName, DekWrap, Kek, KekName, NodeKeyPair, NodePublicKey, Plaintext, Recipient, RootProvider, SealError,
     ValueContext, WrappedDek, WrappedKek,
     cache::{CachedDek, DekCache},
-    deks, envelope,
+    cipher, deks, envelope,
     keks::Epoch,
     value::{self, ValueKey},
 };
@@ -252,7 +252,8 @@ impl KeyRing {
     /// request, which [`fingerprint_epoch`] returns. The rest are the first 28 bytes of HMAC-SHA256 over the parts,
     /// each preceded by its length as eight bytes, big-endian.
     pub fn fingerprint(&self, domain: &KeyDomain, epoch: KekEpoch, content: &[&[u8]]) -> Result<[u8; 32], SealError> {
-        Ok(compute_fingerprint(self.epoch(domain, epoch)?.fingerprints.clone(), epoch, content))
+        let keys = self.epoch(domain, epoch)?;
+        Ok(cipher::hash_secret(|| compute_fingerprint(keys.fingerprints.clone(), epoch, content)))
     }
 
     /// Wraps one of the ring's KEKs with a root key.

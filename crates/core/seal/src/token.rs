@@ -285,13 +285,15 @@ impl Kind {
 }
 
 fn hash_with_label(label: &str, prefix: &str, bytes: &[u8]) -> [u8; 32] {
-    let mut hasher = Sha256::new();
-    for field in [label.as_bytes(), prefix.as_bytes(), bytes] {
-        // No field is longer than 112 bytes, so this cast is safe.
-        hasher.update((field.len() as u16).to_be_bytes());
-        hasher.update(field);
-    }
-    hasher.finalize().into()
+    crate::cipher::hash_secret(|| {
+        let mut hasher = Sha256::new();
+        for field in [label.as_bytes(), prefix.as_bytes(), bytes] {
+            // No field is longer than 112 bytes, so this cast is safe.
+            hasher.update((field.len() as u16).to_be_bytes());
+            hasher.update(field);
+        }
+        hasher.finalize().into()
+    })
 }
 
 fn digit_value(digit: u8) -> Option<u64> {

@@ -110,7 +110,10 @@ impl Peer {
         self.0.slot.keep_slot(|| {
             let credential =
                 token.or_else(|| self.certificate().map(|certificate| certificate.public_key.as_slice()))?;
-            Some(Sha256::digest(credential).into())
+            let hash = hash_credential(credential);
+            // The hasher has left the end of the token in its stack frames.
+            zeroize::zeroize_stack::<16_384>();
+            Some(hash)
         });
     }
 
@@ -265,6 +268,12 @@ impl UnixConnection {
     pub fn abstract_name(&self) -> Option<Vec<u8>> {
         self.stream.peer_addr().ok()?.as_abstract_name().map(<[u8]>::to_vec)
     }
+}
+
+/// Has its own stack frames, so that the caller can wipe them.
+#[inline(never)]
+fn hash_credential(credential: &[u8]) -> [u8; 32] {
+    Sha256::digest(credential).into()
 }
 
 impl<S> Connected for Connection<S> {

@@ -6,5 +6,7 @@ mod binding;
 mod formats;
 mod ring;
 mod root;
+#[cfg(target_os = "linux")]
+mod stack;
 mod token;
 mod unprintable;

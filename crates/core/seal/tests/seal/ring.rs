@@ -16,21 +16,21 @@ use types::{
     VALUE_BYTES_MAX, ValueId,
 };
 
-const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
+pub(crate) const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
 const ACCOUNT: AccountId = AccountId::from_bytes([2; 16]);
 
-struct Fixture {
+pub(crate) struct Fixture {
     entropy: SimEntropy,
     domain: KeyDomain,
     name: SecretName,
 }
 
 impl Fixture {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { entropy: SimEntropy::new(5), domain: KeyDomain::global(), name: SecretName::new("API_KEY").unwrap() }
     }
 
-    fn install(&self, ring: &KeyRing, epoch: u32) {
+    pub(crate) fn install(&self, ring: &KeyRing, epoch: u32) {
         ring.install_kek(&self.domain, KekEpoch::new(epoch), &self.announced(epoch), kek(epoch)).unwrap();
     }
 
@@ -39,11 +39,11 @@ impl Fixture {
             .unwrap()
     }
 
-    fn mint(&self, ring: &KeyRing, epoch: u32) -> MintedDek {
+    pub(crate) fn mint(&self, ring: &KeyRing, epoch: u32) -> MintedDek {
         ring.mint_dek(&self.entropy, &self.domain, KekEpoch::new(epoch), ACCOUNT).unwrap()
     }
 
-    fn context(&self, minted: &MintedDek) -> ValueContext<'_> {
+    pub(crate) fn context(&self, minted: &MintedDek) -> ValueContext<'_> {
         ValueContext {
             account: ACCOUNT,
             store: StoreId::from_bytes([3; 16]),
@@ -55,7 +55,7 @@ impl Fixture {
         }
     }
 
-    fn seal(&self, ring: &KeyRing, minted: &MintedDek, plain: &[u8]) -> SealedValue {
+    pub(crate) fn seal(&self, ring: &KeyRing, minted: &MintedDek, plain: &[u8]) -> SealedValue {
         ring.seal_value(&self.entropy, &self.context(minted), wrap(minted), plain).unwrap()
     }
 
@@ -68,7 +68,7 @@ fn kek(epoch: u32) -> Kek {
     Kek::take(&mut [epoch as u8; 32])
 }
 
-fn wrap(minted: &MintedDek) -> DekWrap<'_> {
+pub(crate) fn wrap(minted: &MintedDek) -> DekWrap<'_> {
     DekWrap { epoch: minted.epoch, bytes: minted.wrapped.as_bytes() }
 }
 
