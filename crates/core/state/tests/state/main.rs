@@ -12,6 +12,7 @@ mod generations;
 mod issuers;
 mod mutations;
 mod node_keys;
+mod offboarded;
 mod original_stores;
 mod properties;
 mod recovery_key;
