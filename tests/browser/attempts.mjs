@@ -171,6 +171,20 @@ async function secretForms() {
     await radio("In stages").check();
     await succeedAtSecondAttempt("with a rollout", "Save", { "Value as text": "two", "Soak time": "1h" }, ["Stages", "often", "100%"], /^\s*Stages/);
 
+    // An answer outlasts the next question, but not an edit.
+    await follow(link("New value"));
+    runAsColleague("secret set keys/KEY --stages 100% --soak 1h", "theirs");
+    await field("Value as text").fill("three");
+    await button("Save").click();
+    await field("Replace version 3 anyway").check();
+    await field("Value as text").fill("four");
+    await field("Replace version 3 anyway").waitFor({ state: "detached" });
+    await button("Save").click();
+    await field("Replace version 3 anyway").check();
+    await button("Save").click();
+    await follow(button("Go ahead"));
+    await see("New value saved");
+
     await follow(link("keys"), link("Scopes"));
     await field("Workers").uncheck();
     await field("Containers").check();

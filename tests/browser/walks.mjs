@@ -380,12 +380,9 @@ async function dailyWork() {
     await follow(button("Delete selected"));
     await field("Type default to confirm").fill("default");
     await inspect("delete");
-    await button("Delete").click();
     await see("this ends the rollout of PORT");
-    await button("Go ahead").click();
-    problems.push(...problems.splice(0).filter((problem) => !problem.includes("status of 409")));
     await see("web will no longer get PORT, TOKEN_1");
-    await follow(link("Continue"));
+    await follow(button("Delete"));
     await see("No secrets yet");
 }
 

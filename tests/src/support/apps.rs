@@ -83,6 +83,10 @@ impl AppCluster {
     pub async fn from_fleet(fleet: Fleet) -> Self {
         Self::use_account(fleet, Fleet::ACCOUNT).await
     }
+
+    pub async fn sign_in(&self) -> Pages {
+        self.sign_in_with(&self.fleet.credentials().1).await
+    }
 }
 
 impl SharedCluster {
@@ -101,6 +105,13 @@ impl SharedCluster {
             wire::v1::CreateAccountRequest { name: format!("a{}", random_alphanumeric(12)), ..Default::default() };
         let created = fleet.operator().client.create_account(request).await.unwrap();
         Self::use_account(fleet, &created.account.unwrap().id).await
+    }
+
+    /// Signs in with a new token. A token has few sessions, so those of other tests would end this one.
+    pub async fn sign_in(&self) -> Pages {
+        let created =
+            self.json(&format!("token create t{} --grant super-administrator", random_alphanumeric(12))).await;
+        self.sign_in_with(created["token"].as_str().unwrap()).await
     }
 }
 
@@ -221,10 +232,6 @@ impl<F: Borrow<Fleet>> AppCluster<F> {
             if run.stdout.contains(text) || run.stderr.contains(text) { Ok(()) } else { Err(format!("{run:?}")) }
         })
         .await;
-    }
-
-    pub async fn sign_in(&self) -> Pages {
-        self.sign_in_with(&self.fleet.borrow().credentials().1).await
     }
 
     pub async fn sign_in_with(&self, token: &str) -> Pages {

@@ -95,7 +95,8 @@ pub fn list_review_notes(review: &v1::ListAccessReply) -> Vec<String> {
 /// Says which values to rotate, if the person was offboarded.
 pub fn describe_former_stores(review: &v1::ListAccessReply) -> Option<String> {
     let more = if review.former_stores_incomplete { ", and more than are remembered" } else { "" };
-    let (time, stores) = (crate::format_time(review.offboarded_ms), review.former_stores.join(", "));
+    let time = crate::format_time(review.offboarded_ms);
+    let stores = review.former_stores.join(", ");
     (!stores.is_empty())
         .then(|| format!("Offboarded at {time}. Rotate the values that they could read, in: {stores}{more}"))
 }

@@ -111,7 +111,8 @@ fn describe_changes(entry: &AuditEntryLine, target: &str) -> Vec<String> {
     let mut texts = Vec::new();
     let mut last_object = None;
     for change in &entry.changes {
-        let (object, effect) = (&change.object, describe_effect(change));
+        let object = &change.object;
+        let effect = describe_effect(change);
         let is_repeated = last_object.replace(object) == Some(object);
         texts.push(if is_implied || is_repeated { effect } else { format!("{object}: {effect}") });
     }

@@ -86,7 +86,20 @@ pub fn name_people(principals: &[String]) -> String {
 }
 
 pub fn name_proposal_state(proposal: &v1::Proposal) -> String {
+    if proposal.outdated {
+        return "outdated".to_owned();
+    }
     proposal.state().as_str_name().trim_start_matches("PROPOSAL_STATE_").to_ascii_lowercase()
+}
+
+/// Says whose approval a proposal still needs. Empty if it waits for nobody.
+pub fn name_awaited(proposal: &v1::Proposal) -> String {
+    match &proposal.waiting_for[..] {
+        _ if proposal.outdated => String::new(),
+        [first, second] if proposal.needs_several => format!("{first} and {second}"),
+        all @ [_, _, ..] if proposal.needs_several => format!("at least two of {}", all.join(", ")),
+        all => all.join(" or "),
+    }
 }
 
 /// Says what kind of change it is, and where. Empty for an ordinary write to the app's own store.

@@ -107,7 +107,19 @@ async function submit(form, button) {
   // After an error, the preview keeps its input, and the button for another attempt.
     const hasFailed = answer.status === 0 || answer.status >= 400;
     const preview = hasFailed && buttons.some((button) => button.matches("[data-confirm]")) ? findAll(form, "[data-preview]") : [];
-    showOutcome(form, [...preview, ...liftPart(answer)]);
+    // The next question must not drop the answers to the earlier ones.
+    const answers = findAll(form, ".outcome .check:has(:checked), .outcome [type=hidden]").filter((field) => !field.closest("[data-preview]"));
+    showOutcome(form, [...preview, ...answers, ...liftPart(answer)]);
+    if (form.matches("[data-edited]")) withdrawQuestions(form);
+}
+
+/**
+ * Removes the questions and their answers, which were about the form as it was.
+ * @param {HTMLFormElement} form
+ */
+function withdrawQuestions(form) {
+    const selector = "[data-question], .outcome > :not([data-preview]):has([type=checkbox]), .outcome > [type=hidden]";
+    for (const outdated of findAll(form, selector)) outdated.remove();
 }
 
 /** @param {HTMLFormElement} form */
@@ -139,7 +151,7 @@ function showOutcome(form, parts) {
   wrong?.closest("details")?.setAttribute("open", "");
     outcome?.lastElementChild?.scrollIntoView({ block: "nearest" });
   // A second Enter must not confirm what the first one has asked.
-  (wrong ?? findAll(form, "[data-question]")[0] ?? findAll(form, ".review[open] > header button, .outcome button, .outcome [type=checkbox]")[0])?.focus();
+  (wrong ?? findAll(form, "[data-question]")[0] ?? findAll(form, ".review[open] > header button, .outcome button, .outcome [type=checkbox]:not(:checked)")[0])?.focus();
 }
 
 /** @param {HTMLTextAreaElement} area */
@@ -374,6 +386,7 @@ document.addEventListener("input", ({ target }) => {
     // The note of a proposal changes nothing that a preview shows.
     if (target.name === "note") return;
     for (const outdated of findAll(target.form, "[data-preview], [data-question]")) outdated.remove();
+    if (!target.closest(".outcome")) withdrawQuestions(target.form);
     target.form.setAttribute("data-edited", "");
     if (target.closest("[data-resubmit]")) void submit(target.form, null);
 });

@@ -39,8 +39,8 @@ pub const WARNING_METADATA: &str = "cinnabar-warning";
 pub const EXPECT_EFFECTS_METADATA: &str = "cinnabar-expect-effects";
 /// Makes a change a proposal. The value is a note for the approvers.
 pub const PROPOSE_METADATA: &str = "cinnabar-propose-bin";
-/// The dashboard sends this with each call. A change then stops at any warning whose message or reason is not one of its
-/// lines.
+/// Lists the messages or reasons of the warnings that the user has accepted, one on each line. A change stops at any
+/// other warning. The dashboard sends this with each call.
 pub const ACCEPTED_WARNINGS_METADATA: &str = "cinnabar-accepted-warnings-bin";
 
 /// The longest message in bytes. It travels in a header, and all headers together have 16 KiB.

@@ -3,7 +3,7 @@
 use cli_core::{Failure, Global, ProposalCommand, Session};
 use client::Client;
 use display::{
-    changes::{name_people, name_person, name_proposal_state},
+    changes::{name_awaited, name_people, name_person, name_proposal_state},
     format_position, format_time, non_empty, or_dash,
 };
 use serde::Serialize;
@@ -119,7 +119,7 @@ fn print_plan(session: &Session, shown: &v1::ShowProposalReply) -> Result<(), Fa
         ("expires", if is_open { json.proposal.expires.clone() } else { String::new() }),
         ("approved by", name_people(&proposal.approved_by)),
         ("rejected by", name_person(&proposal.rejected_by).to_owned()),
-        ("waits for", proposal.waiting_for.join(" or ")),
+        ("waits for", name_awaited(&proposal)),
         ("obstacle", shown.obstacle.clone()),
     ];
     fields.retain(|(_, text)| !text.is_empty());
@@ -176,7 +176,7 @@ async fn approve(session: &Session, client: &Client, id: String, yes: bool, wait
         None if proposal.state() == ProposalState::Approved => {
             "is approved: the proposer can now get the token".to_owned()
         }
-        None => format!("also needs the approval of {}", proposal.waiting_for.join(" or ")),
+        None => format!("also needs the approval of {}", name_awaited(&proposal)),
     };
     print_decision(session, &proposal, &outcome)?;
     if reply.receipt.is_none() {

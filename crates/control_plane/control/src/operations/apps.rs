@@ -32,7 +32,7 @@ pub(crate) use self::{
 };
 pub(crate) use super::secrets::promotion::PROMOTE;
 use super::{
-    cut_offs, outcome,
+    consent, cut_offs, outcome,
     secrets::{Declarations, NewItem, check_count},
     write,
 };
@@ -45,7 +45,7 @@ use crate::{
         planning::{Planned, Planning},
     },
     request::{
-        call::Call,
+        call::{Call, PlannedCommand},
         caller::Caller,
         resolve::{self, parse_required},
     },
@@ -299,21 +299,80 @@ async fn undelete(
     let principal = caller.principal();
     super::proposals::undelete_in_one_change(&core, &call, CommandBody::UndeleteApp { consumer: consumer.clone() })
         .await?;
+    if let Some(accepted) = &call.accepted_warnings {
+        consent::ask(accepted, foresee_losses(&core, &call, &state, principal, &consumer, &deleted)?)?;
+    }
     if deleted.store.is_some() {
         undelete_store(&core, &call, principal, state, &consumer, &deleted).await?;
     }
     let reply = core.propose(&call, principal, CommandBody::UndeleteApp { consumer: consumer.clone() }).await?;
 
-    // Tell the caller what did not come back.
-    let state = core.newest_state().await?;
-    let restored = state.list_binding_targets(&consumer)?;
+    let losses = list_losses(&core.newest_state().await?, &consumer, &deleted)?;
+    Ok(v1::UndeleteAppReply { receipt: Some(reply.position.into()), ..losses })
+}
+
+/// Undeletes the app on a copy of the state, and describes what would not come back.
+fn foresee_losses(
+    core: &Core,
+    call: &Call,
+    state: &State,
+    principal: Principal,
+    consumer: &ConsumerRef,
+    deleted: &DeletedAppRecord,
+) -> Result<Vec<v1::Warning>, ApiError> {
+    let mut after = state.clone();
+    let body = CommandBody::UndeleteApp { consumer: consumer.clone() };
+    let planned = PlannedCommand { body, modifiers: vec![Modifier::UndeleteAll] };
+    // If it fails, so will the real commands, with their own errors.
+    if write::apply_to_copy(core, call, &mut after, principal, planned).is_err() {
+        return Ok(Vec::new());
+    }
+
+    let losses = list_losses(&after, consumer, deleted)?;
+    let mut messages = Vec::new();
+    if losses.secrets_lost > 0 {
+        messages
+            .push(format!("the app comes back without {} of its variables, which were destroyed", losses.secrets_lost));
+    }
+    if !losses.bindings_lost.is_empty() {
+        messages.push(format!(
+            "the app permanently loses these bindings: {}. If their stores or secrets are deleted, restore those first",
+            types::join_first(&losses.bindings_lost, consent::NAMED_MAX)
+        ));
+    }
+    Ok(messages.into_iter().map(|message| v1::Warning::new(wire::reason::VARIABLE_AFFECTED, message)).collect())
+}
+
+/// Reports what an undeleted app lacks in `state`.
+fn list_losses(
+    state: &State,
+    consumer: &ConsumerRef,
+    deleted: &DeletedAppRecord,
+) -> Result<v1::UndeleteAppReply, ApiError> {
+    let restored = state.list_binding_targets(consumer)?;
     let lost = deleted.bindings.iter().filter(|(name, _)| restored.iter().all(|(bound, _)| bound != name));
     let secrets_before = deleted.store.as_ref().map_or(0, |store| store.secrets);
     Ok(v1::UndeleteAppReply {
-        receipt: Some(reply.position.into()),
+        receipt: None,
         secrets_lost: secrets_before.saturating_sub(state.count_secrets(deleted.app.store)? as u32),
         bindings_lost: lost.map(|(name, _)| name.to_string()).collect(),
     })
+}
+
+/// Whether the principal has the rights to undelete a deleted app, and its store.
+pub(super) fn may_undelete(
+    state: &State,
+    principal: Principal,
+    consumer: &ConsumerRef,
+    now: types::UnixMillis,
+) -> Result<bool, ApiError> {
+    let Some(deleted) = state.deleted_app(consumer, now.max(state.last_time()))? else { return Ok(false) };
+    let store = deleted.app.store;
+    let mut steps = vec![CommandBody::UndeleteApp { consumer: consumer.clone() }];
+    if deleted.store.is_some() && state.deleted_store(store)?.is_some() {
+        steps.push(CommandBody::UndeleteStore { account: consumer.account, store, name: None });
+    }
+    Ok(steps.iter().all(|step| matches!(state.authorize_body(principal, step, now), Ok(Ok(())))))
 }
 
 async fn undelete_store(

@@ -3,18 +3,18 @@
 
 use std::sync::Arc;
 
-use state::{CommandBody, Principal, State, StoreEdit, StoreWrite};
+use state::{Command, CommandBody, Principal, State, StoreEdit, StoreWrite};
 use types::join_first;
 use wire::{ErrorKind, reason, v1::Warning};
 
-use super::{lists::run_scan, usage, write};
+use super::{apps, lists::run_scan, usage, write};
 use crate::{
     core::Core,
     error::ApiError,
     request::call::{Call, PlannedCommand},
 };
 
-const NAMED_MAX: usize = 5;
+pub(super) const NAMED_MAX: usize = 5;
 /// These say what to do next, and are no reason to hold back a revocation.
 const SHOWN_AFTERWARDS: [&str; 2] = [reason::ACCESS_REMAINS, reason::REPLY_INCOMPLETE];
 
@@ -35,7 +35,12 @@ pub(super) async fn check(
         return Ok(());
     }
 
-    let mut warnings = std::mem::take(&mut trial.lock_trace().warnings);
+    let warnings = std::mem::take(&mut trial.lock_trace().warnings);
+    ask(accepted, warnings)
+}
+
+/// Fails with `warnings_not_accepted`, unless `accepted` has all of these warnings.
+pub(super) fn ask(accepted: &str, mut warnings: Vec<Warning>) -> Result<(), ApiError> {
     warnings.retain(|warning| {
         !SHOWN_AFTERWARDS.contains(&warning.reason.as_str())
             && !accepted.lines().any(|line| line == warning.message || line == warning.reason)
@@ -63,9 +68,24 @@ fn forget_comparisons(body: &mut CommandBody) {
 pub(super) async fn list_disruptions(
     before: &State,
     after: &State,
-    body: &CommandBody,
+    command: &Command,
 ) -> Result<Vec<Warning>, ApiError> {
+    let body = &command.body;
     let mut warnings = Vec::new();
+    if let CommandBody::DeleteApp { consumer } = body
+        && matches!(command.principal, Principal::Operator { .. })
+        && after.deleted_app(consumer, after.last_time())?.is_some()
+        && !apps::may_undelete(after, command.principal, consumer, command.stamp)?
+    {
+        let message = "you cannot restore this app yourself, because that needs a role in every store that it reads";
+        warnings.push(Warning::new(reason::DELETION_IS_PERMANENT, message));
+    }
+    if let CommandBody::DeleteStore { store, .. } = body
+        && after.deleted_store(*store)?.is_none()
+    {
+        let message = "the store cannot be restored, because it has no secret that would be kept";
+        warnings.push(Warning::new(reason::DELETION_IS_PERMANENT, message));
+    }
     if !matches!(body, CommandBody::SteerRollout { .. }) {
         warnings.extend(list_ended_rollouts(before, after)?);
     }
@@ -73,7 +93,9 @@ pub(super) async fn list_disruptions(
     if let CommandBody::ChangeStore { store, edits, .. } = body
         && edits.iter().any(|edit| matches!(edit, StoreEdit::SetScopes(_)))
     {
-        let (before, store, scopes) = (before.clone(), *store, after.scopes_of_store(*store)?);
+        let before = before.clone();
+        let store = *store;
+        let scopes = after.scopes_of_store(store)?;
         let lost = run_scan(move || usage::find_lost_by_store_scopes(&before, store, scopes, false)).await?;
         if lost.count > 0 {
             let uses =

@@ -9,12 +9,13 @@ use state::{
     review::RuleOverlaps,
     target::{SecretEffect, Target},
 };
-use types::{AccountId, escape_invisible};
+use types::{AccountId, SecretId, SecretName, escape_invisible, join_first};
 use wire::{reason, v1::Warning};
 
 use super::{
     access::left_behind::{self, Removed},
     apps::warnings::VariableChange,
+    consent::NAMED_MAX,
     deletions::Deletion,
     secrets::ingredients::LinkedSecrets,
 };
@@ -39,6 +40,8 @@ pub(super) struct Consequences {
 struct RolloutEffects {
     account: AccountId,
     has_own_plan: bool,
+    /// The secrets of the rollout that a retry repeats.
+    retried: Vec<(SecretId, SecretName)>,
 }
 
 impl Consequences {
@@ -69,6 +72,7 @@ impl Consequences {
     /// A dry run exists for its warnings, so it checks more widely.
     pub(super) fn for_dry_run(mut self: Box<Self>) -> Box<Self> {
         self.variables = self.variables.map(VariableChange::for_dry_run);
+        self.deletion = self.deletion.map(Deletion::for_dry_run);
         self
     }
 
@@ -114,15 +118,14 @@ impl Consequences {
 impl RolloutEffects {
     fn expect(state: &State, body: &CommandBody) -> Result<Option<Self>, ApiError> {
         let Target::Secrets(target) = body.target() else { return Ok(None) };
-        if !matches!(target.effect, SecretEffect::Write | SecretEffect::Repoint) {
+        let is_retry = matches!(body, CommandBody::RetryRollout { .. });
+        if !is_retry && !matches!(target.effect, SecretEffect::Write | SecretEffect::Repoint) {
             return Ok(None);
         }
 
         let has_own_plan = body.rollout_plan().is_some_and(|plan| !plan.stages.is_empty());
-        let may_start = has_own_plan
-            || matches!(body, CommandBody::RetryRollout { .. })
-            || state.default_plan(target.store)?.is_some();
-        Ok(may_start.then_some(Self { account: target.account, has_own_plan }))
+        let may_start = has_own_plan || is_retry || state.default_plan(target.store)?.is_some();
+        Ok(may_start.then_some(Self { account: target.account, has_own_plan, retried: list_retried(state, body)? }))
     }
 
     fn warn(&self, core: &Core, after: &State, reply: &Reply) -> Result<Vec<Warning>, ApiError> {
@@ -144,6 +147,17 @@ impl RolloutEffects {
             warnings.push(Warning::new(reason::PLAN_HAS_FAULT, message));
         }
 
+        let is_left_out = |secret: &SecretId| rollout.secrets.iter().all(|(included, _)| included != secret);
+        let left_out =
+            Vec::from_iter(self.retried.iter().filter(|(id, _)| is_left_out(id)).map(|(_, name)| name.to_string()));
+        if !left_out.is_empty() {
+            let message = format!(
+                "the rollout leaves out what has changed since the first attempt: {}",
+                join_first(&left_out, NAMED_MAX)
+            );
+            warnings.push(Warning::new(reason::ROLLOUT_AFFECTED, message));
+        }
+
         // Kept for the upgrade from 0.4.0, whose nodes must apply the command in the same way.
         if is_split && after.feature_level()? == FEATURE_LEVEL_MIN {
             let message = "until the feature level is raised, new and exempt secrets are not part of a rollout: they \
@@ -152,4 +166,20 @@ impl RolloutEffects {
         }
         Ok(warnings)
     }
+}
+
+fn list_retried(state: &State, body: &CommandBody) -> Result<Vec<(SecretId, SecretName)>, ApiError> {
+    let mut secrets = Vec::new();
+    if let &CommandBody::RetryRollout { store, secret, version, .. } = body
+        && let Some(record) = state.secret(store, secret)?
+        && let Some(dropped) = state.dropped(secret, version.unwrap_or(record.newest))?
+        && dropped.rollout.is_some()
+    {
+        let siblings = state.list_dropped()?.into_iter().filter(|(.., other)| other.rollout == dropped.rollout);
+        for (secret, ..) in siblings {
+            let deleted = state.deleted_secret(store, secret)?.map(|kept| kept.secret);
+            secrets.extend(state.secret(store, secret)?.or(deleted).map(|record| (secret, record.name)));
+        }
+    }
+    Ok(secrets)
 }

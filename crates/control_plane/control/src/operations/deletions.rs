@@ -42,6 +42,12 @@ impl Deletion {
         Some(Box::new(Self { before: state.clone(), account, store, secrets, is_incidental }))
     }
 
+    /// Before a deletion, its caller may not yet know that it is permanent.
+    pub(super) fn for_dry_run(mut self: Box<Self>) -> Box<Self> {
+        self.is_incidental = true;
+        self
+    }
+
     pub(super) async fn warn(self: Box<Self>, caller: Caller) -> Option<Warning> {
         let message = tokio::task::spawn_blocking(move || self.describe(&caller)).await.ok()??;
         Some(Warning::new(reason::DELETION_IS_PERMANENT, message))

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use state::{
-    CommandBody, GrantScope, Modifier, NewProposal, Principal, ProposalContent, Reason, Reply, ReplyBody, Right, State,
+    CommandBody, CommandKind, GrantScope, Modifier, NewProposal, Principal, ProposalContent, Reason, Reply, ReplyBody,
+    Right, State,
     record::{Party, ProposalId, ProposalRecord, ProposalState, Signature},
     target::{Secrets, Target},
 };
@@ -14,6 +15,7 @@ use wire::{
 };
 
 use super::{
+    lists::run_scan,
     operation::{KeyUse, Need, Operation},
     secrets::changes::ChangeView,
     write,
@@ -113,6 +115,25 @@ fn list_waited_for(state: &State, proposal: &ProposalRecord) -> Result<Vec<Strin
     Ok(names)
 }
 
+fn needs_several_approvals(state: &State, proposal: &ProposalRecord) -> Result<bool, ApiError> {
+    for environment in state.list_unsigned(proposal)? {
+        let approvers = state.protection(&environment)?.unwrap_or_default().approvers;
+        for party in approvers.keys().filter(|party| may_sign(proposal, party)) {
+            if is_signed_with(state, proposal, party)? {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Whether the approval of `party` is the last one that the proposal needs.
+fn is_signed_with(state: &State, proposal: &ProposalRecord, party: &Party) -> Result<bool, ApiError> {
+    let mut signed = proposal.clone();
+    signed.approvals.push(Signature { party: party.clone(), name: proposal.token.name.clone() });
+    Ok(state.list_unsigned(&signed)?.is_empty())
+}
+
 fn may_sign(proposal: &ProposalRecord, party: &Party) -> bool {
     *party != proposal.proposer && proposal.approvals.iter().all(|signature| signature.party != *party)
 }
@@ -188,6 +209,8 @@ impl<'a> Viewer<'a> {
                     || proposal.proposer == self.party
                     || self.caller.may(Right::ManageTokens, GrantScope::Cluster)),
             for_token: proposal.plan.token_lifetime_ms.is_some(),
+            outdated: false,
+            needs_several: is_pending && needs_several_approvals(self.state, proposal)?,
             account_id: proposal.account().map(|account| account.to_string()).unwrap_or_default(),
         })
     }
@@ -227,9 +250,7 @@ impl<'a> Viewer<'a> {
         }
 
         let applying = self.prepare(id, proposal)?;
-        let mut signed = proposal.clone();
-        signed.approvals.push(Signature { party: self.party.clone(), name: proposal.token.name.clone() });
-        Ok(if self.state.list_unsigned(&signed)?.is_empty() { applying } else { signing.into() })
+        Ok(if is_signed_with(self.state, proposal, &self.party)? { applying } else { signing.into() })
     }
 
     /// Describes what the proposal would do to secrets, and adds its warnings to the call.
@@ -269,9 +290,14 @@ async fn list(
     message: v1::ListProposalsRequest,
 ) -> Result<v1::ListProposalsReply, ApiError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
-    core.read(&call, |state, caller| {
-        let viewer = Viewer::new(&core, state, caller)?;
-        let account = account.as_ref().map(|account| resolve::account(state, caller, Some(account))).transpose()?;
+    let (caller, state) = core.identify_on_newest(&call).await?;
+    if state.feature_level()? < CommandKind::ApproveProposal.level() {
+        return Ok(v1::ListProposalsReply::default());
+    }
+
+    run_scan(move || {
+        let viewer = Viewer::new(&core, &state, &caller)?;
+        let account = account.as_ref().map(|account| resolve::account(&state, &caller, Some(account))).transpose()?;
 
         let mut proposals = Vec::new();
         for (id, proposal) in state.list_proposals()? {
@@ -281,6 +307,9 @@ async fn list(
                 // One line of each keeps the reply small.
                 let mut shown = viewer.describe(id, &proposal)?;
                 shown.summary.truncate(1);
+                shown.outdated = shown.state() == v1::ProposalState::Pending
+                    && !shown.for_token
+                    && viewer.prepare(id, &proposal).is_err_and(|error| !error.kind.retryable());
                 proposals.push(shown);
             }
         }
@@ -309,7 +338,10 @@ async fn show(
         match viewer.rehearse(&call, id, &proposal).await {
             Ok(changes) => reply.changes = changes,
             Err(error) if error.kind.retryable() => return Err(error),
-            Err(error) => reply.obstacle.clone_from(&error.message),
+            Err(error) => {
+                reply.obstacle.clone_from(&error.message);
+                reply.proposal.get_or_insert_default().outdated = true;
+            }
         }
     }
     Ok(reply)

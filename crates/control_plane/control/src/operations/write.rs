@@ -353,7 +353,7 @@ pub(super) async fn dry_run(
         call.lock_trace().warnings.extend(warnings);
     }
     if call.accepted_warnings.is_some() {
-        let warnings = consent::list_disruptions(state, &after, &command.body).await?;
+        let warnings = consent::list_disruptions(state, &after, &command).await?;
         call.lock_trace().warnings.extend(warnings);
     }
     Ok((reply, after))

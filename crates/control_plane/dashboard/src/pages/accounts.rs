@@ -116,7 +116,8 @@ fn render_rename(request: &PageRequest, account: &v1::Account) -> Html {
 }
 
 pub(crate) async fn rename(request: &PageRequest) -> PageResult {
-    let (name, request_id) = (Some(request.form.text("name")), request.form.request_id());
+    let name = Some(request.form.text("name"));
+    let request_id = request.form.request_id();
     request
         .call(v1::EditAccountRequest { account: request.account_id(), name, request_id, default_domain: None })
         .await?;

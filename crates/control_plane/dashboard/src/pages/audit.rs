@@ -114,7 +114,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     let field = |label, name, example| input(label, name).value(request.query.text(name)).placeholder(example);
     let account_options =
         std::iter::once(("", "All")).chain(accounts.iter().map(|account| (account.id.as_str(), account.name.as_str())));
-    let outcomes = [("", "All except reads"), ("done", "Done"), ("refused", "Refused"), ("noted", "Reads only")];
+    let outcomes = [("", "All except reads"), ("done", "Done"), ("refused", "Rejected"), ("noted", "Reads only")];
     let filters = html! {
         form.filters action=(request.path) autocomplete="off" {
             (select("Account", "account", account_options, &request.query.text("account")))
@@ -158,7 +158,7 @@ fn describe_command(request: &PageRequest) -> String {
 
 /// A summary has only the first few parts of an entry. `secret` is the name or id that the user has filtered by.
 fn put_first_what_matters(entry: &mut AuditEntryLine, secret: &str) {
-    entry.calls.sort_by_key(|call| call.refusal.is_none());
+    entry.calls.sort_by_key(|call| (call.refusal.as_deref() != Some("denied"), call.refusal.is_none()));
     let target = &mut entry.target;
     let found =
         target.secret_ids.iter().zip(&target.secret_names).position(|(id, name)| id == secret || name == secret);
@@ -184,9 +184,9 @@ fn render_entries(request: &PageRequest, page: v1::ListAuditReply) -> Html {
                 td.wide.faint { (entry.sequence) }
                 td.main.top {
                     span.name title=(entry.action) { (label_action(&entry.action)) } " "
-                    @if let Some(rejection) = &entry.refusal { (ui::badge(Tone::Bad, format!("Refused: {rejection}"))) }
-                    @let refused = entry.calls.iter().filter(|call| call.refusal.is_some()).map(|call| call.count).sum::<u64>();
-                    @if refused > 0 { (ui::badge(Tone::Bad, format!("{refused} refused"))) }
+                    @if let Some(rejection) = &entry.refusal { (ui::badge(Tone::Bad, format!("Rejected: {rejection}"))) }
+                    @let rejected = entry.calls.iter().filter(|call| call.refusal.is_some()).map(|call| call.count).sum::<u64>();
+                    @if rejected > 0 { (ui::badge(Tone::Bad, format!("{rejected} rejected"))) }
                     details.entry {
                         summary { (ui::user_text(&ui::shorten(&describe_target(entry, &shared)))) }
                         ul { @for line in list_details(entry, &shared) { li { (ui::user_text(&line)) } } }

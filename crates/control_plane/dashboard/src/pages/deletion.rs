@@ -1,11 +1,11 @@
 //! Deleting and restoring a secret, and destroying it or one of its versions.
 
 use maud::{Html, html};
-use wire::v1;
+use wire::{reason, v1};
 
 use super::secret::render_usage;
 use crate::{
-    problem::{ACCEPTED, Problem},
+    problem::{ACCEPTED, Problem, render_warnings},
     request::{PageRequest, PageResult, add_query, finish},
     ui,
     ui::{
@@ -37,11 +37,11 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         @if dependents.count == 0 {
             (ui::callout(Tone::Good, html! { p { "No service can read this secret, so none will lose access." } }))
         } @else {
-            (ui::callout(Tone::Warn, html! { p { "The services below lose access immediately." } }))
+            (ui::callout(Tone::Warn, html! { p { "The services below lose access to this secret immediately." } }))
             div.inset { (render_usage(request, &usage, &[])) }
         }
         (describe_retention(&preview))
-        (accept_previewed())
+        (render_consequences(request, std::slice::from_ref(&secret.name)).await)
         (input(&format!("Type {} to confirm", secret.name), "name").required().autofocus())
     };
 
@@ -50,11 +50,26 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     page.show(form.card(fields, html! { button.danger { "Delete" } }, &request.secret_url("")))
 }
 
-/// The page has shown who loses access, and what cannot be undone.
-pub(super) fn accept_previewed() -> Html {
+/// Renders what deleting these secrets does to the apps' variables. The page has already said what cannot be undone.
+pub(super) async fn render_consequences(request: &PageRequest, names: &[String]) -> Html {
+    let message = v1::WriteSecretsRequest {
+        store: Some(request.store()),
+        delete: names.iter().map(|name| v1::SecretDeletion { name: name.clone(), ..Default::default() }).collect(),
+        force: true,
+        dry_run: true,
+        ..Default::default()
+    };
+    // If the dry run fails, the deletion itself reports why, or asks.
+    let warnings = request.call(message).await.map(|reply| reply.warnings).unwrap_or_default();
+    request.api.take_warnings();
+
     html! {
-        @for reason in [wire::reason::VARIABLE_AFFECTED, wire::reason::DELETION_IS_PERMANENT] {
-            input type="hidden" name=(ACCEPTED) value=(reason);
+        @for warning in warnings {
+            @if warning.reason == reason::DELETION_IS_PERMANENT {
+                input type="hidden" name=(ACCEPTED) value=(warning.message);
+            } @else {
+                (render_warnings(&[warning.message]))
+            }
         }
     }
 }

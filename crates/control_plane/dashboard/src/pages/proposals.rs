@@ -1,6 +1,6 @@
 //! The proposals that the user may see. With `?id=`, the page has the plan of one, and the buttons that decide it.
 
-use display::changes::{name_people, name_proposal_state};
+use display::changes::{name_awaited, name_people, name_proposal_state};
 use maud::{Html, html};
 use wire::v1::{self, ProposalState};
 
@@ -64,7 +64,7 @@ async fn show_plan(request: &PageRequest) -> PageResult {
         ("Note", proposal.note.clone()),
         ("Approved by", name_people(&proposal.approved_by)),
         ("Rejected by", display::changes::name_person(&proposal.rejected_by).to_owned()),
-        ("Waits for", proposal.waiting_for.join(" or ")),
+        ("Waits for", name_awaited(&proposal)),
     ];
     let mut facts = vec![
         ("State", render_state(&proposal)),
@@ -137,7 +137,7 @@ fn is_open(proposal: &v1::Proposal) -> bool {
 
 fn render_state(proposal: &v1::Proposal) -> Html {
     let tone = match proposal.state() {
-        ProposalState::Pending => Tone::Warn,
+        ProposalState::Pending if !proposal.outdated => Tone::Warn,
         ProposalState::Approved | ProposalState::Applied => Tone::Good,
         _ => Tone::Plain,
     };

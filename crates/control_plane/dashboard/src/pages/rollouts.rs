@@ -150,7 +150,7 @@ pub(crate) async fn render_card(
     let hidden_action =
         if rollout.state() == RolloutState::Paused { RolloutAction::Pause } else { RolloutAction::Resume };
     let actions = html! {
-        @if let Some(secret) = rollout.secrets.first().filter(|_| is_running && may_steer) {
+        @if is_running && may_steer && let Some(secret) = rollout.secrets.first() {
             @for (_, word, effect) in ACTIONS.iter().filter(|(action, ..)| *action != hidden_action) {
                 @let label = ui::capitalise(word);
                 @let form = make_form(secret, "rollout", &format!("rollout {word} SECRET[ --reason={{reason}}]"));
@@ -175,12 +175,15 @@ fn render_progress(rollout: &v1::Rollout) -> Html {
     versions.extend((rollout.secrets_left_out > 0).then(|| format!("and {} more", rollout.secrets_left_out)));
 
     let mut facts = vec![
-        ("State", html! { (render_state(rollout)) " " (ui::user_text(&rollout.reason)) }),
+        ("State", render_state(rollout)),
         ("New values", ui::chips(&versions, "none")),
         ("Plan", ui::user_text(&rollout.plan.as_ref().map(describe_plan).unwrap_or_default())),
         ("Stage", ui::user_text(&describe_stage(rollout))),
         if is_running { ("Began", ui::when(rollout.began_ms)) } else { ("Ended", ui::when(rollout.ended_ms)) },
     ];
+    if !rollout.reason.is_empty() {
+        facts.insert(1, ("Reason", ui::user_text(&rollout.reason)));
+    }
     if let Some(untried) = describe_untried(rollout) {
         facts.push(("Untried", ui::user_text(&untried)));
     }
@@ -246,10 +249,16 @@ pub(crate) async fn steer(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn retry(request: &PageRequest) -> PageResult {
-    let (version, request_id) = (request.form.required_number("version")?, request.form.request_id());
-    request
-        .call(v1::RetryRolloutRequest { secret: request.secret_in_form(), version, request_id, ..Default::default() })
-        .await?;
+    let version = request.form.required_number("version")?;
+    let request_id = request.form.request_id();
+    let message =
+        v1::RetryRolloutRequest { secret: request.secret_in_form(), version, request_id, ..Default::default() };
+    let rollout = request.call(message).await?.rollout.unwrap_or_default();
+
+    // The page of the earlier rollout would not show the new one.
+    if request.form.text("back").starts_with(&request.account_url("/rollouts")) {
+        return finish(&make_url(request, &rollout), "retry", None);
+    }
     go_back(request, "retry")
 }
 

@@ -290,7 +290,7 @@ fn render_empty(request: &PageRequest, view: View, search: &str) -> Html {
         }
         @if view == View::All && search.is_empty() && request.may::<v1::DeleteStoreRequest>() {
             @let form = Form::new(request.store_url("/delete"), request.command(format!("store delete {store}")));
-            @let consequence = "Its roles and bindings stop working. You can restore it during the retention period.";
+            @let consequence = "Its roles and bindings stop working.";
             (form.confirm("Delete the store", &format!("Delete {store}?"), consequence))
         }
     };

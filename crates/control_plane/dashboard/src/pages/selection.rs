@@ -151,7 +151,7 @@ pub(crate) async fn show_delete(request: &PageRequest) -> PageResult {
     let fields = html! {
         (ui::callout(if count == 0 { Tone::Good } else { Tone::Warn }, services))
         (deletion::describe_retention(&preview))
-        (deletion::accept_previewed())
+        (deletion::render_consequences(request, &selected.names).await)
         (input(&format!("Type {} to confirm", request.store().store), "name").required().autofocus())
     };
 

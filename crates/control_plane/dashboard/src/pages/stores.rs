@@ -140,14 +140,11 @@ pub(crate) async fn restore(request: &PageRequest) -> PageResult {
         secrets: true,
     };
     let reply = request.call(message).await?;
-    if let Some(lost @ 1..) = reply.secrets_lost {
-        request.api.warn(format!("{} had been destroyed, and did not come back", ui::count(lost, "secret")));
-    }
-    finish(
-        &request.account_url(&format!("/stores/{}", reply.store.unwrap_or_default().name)),
-        "store-restored",
-        reply.receipt,
-    )
+    let url = request.account_url(&format!("/stores/{}", reply.store.unwrap_or_default().name));
+    let Some(lost @ 1..) = reply.secrets_lost else { return finish(&url, "store-restored", reply.receipt) };
+
+    request.api.warn(format!("{} had been destroyed, and did not come back", ui::count(lost, "secret")));
+    finish(&url, "store-restored-partly", reply.receipt)
 }
 
 pub(crate) async fn create(request: &PageRequest) -> PageResult {
@@ -166,7 +163,8 @@ pub(crate) async fn create(request: &PageRequest) -> PageResult {
 
 /// Deletes an empty store. The node rejects the request if the store has secrets, and asks if it is bound.
 pub(crate) async fn delete(request: &PageRequest) -> PageResult {
-    let (force, request_id) = (request.form.has("force"), request.form.request_id());
+    let force = request.form.has("force");
+    let request_id = request.form.request_id();
     let reply = match request.call(v1::DeleteStoreRequest { store: Some(request.store()), force, request_id }).await {
         Err(problem) if problem.reason() == "store_in_use" => {
             return Err(problem.with_offer(checkbox("Delete it anyway", "force", "yes", false)));

@@ -118,7 +118,7 @@ fn render_buttons(request: &PageRequest, token: &v1::OperatorToken) -> Html {
         }
         @if request.may::<v1::RevokeTokenRequest>() {
             @let consequence =
-                format!("It stops working immediately, and so does a token that it has replaced. This cannot be undone.{own}");
+                format!("It stops working immediately. This cannot be undone.{own}");
             (form("revoke").confirm("Revoke", &format!("Revoke the token of {name}?"), consequence))
         }
     }

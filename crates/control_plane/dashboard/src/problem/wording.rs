@@ -61,6 +61,7 @@ const REASONS: &[(&[&str], &str, &str)] = &[
     (&["role_lasts_longer", "role_outlives_caller", "outlives_caller", "token_outlives_login", "expiry_in_past"], "lifetime", ""),
     (&["value_quota_too_large"], "value_bytes_max", ""),
     (&["rule_too_wide", "rule_lacks_preset_claim"], "claims", ""),
+    (&["command_needs_level"], "", "This works only once the cluster's upgrade is complete, and its feature level is raised to {needed}"),
     (&["request_id_reused", "request_abandoned"], "", "This form was already submitted. Check whether the change was applied before you retry"),
 ];
 

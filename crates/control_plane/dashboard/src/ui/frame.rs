@@ -28,6 +28,11 @@ const NOTICES: &[(&str, &str)] = &[
     ("created-for-binding", "Secret saved, and selected below. Add the binding next."),
     ("app-restored", "App restored. Its tokens and issuer rules were not, so create those again."),
     ("store-restored", "Store restored."),
+    (
+        "app-restored-partly",
+        "Only a part of the app is restored. Its tokens and issuer rules were not, so create those again.",
+    ),
+    ("store-restored-partly", "Only a part of the store is restored."),
     ("offboarded", "Their own access is removed."),
     ("offboarded-partly", "Only a part of their access is removed."),
     ("variable", "Variable saved."),
@@ -244,7 +249,7 @@ fn render_notice(request: &PageRequest) -> Html {
             @if done == "deleted-several" { a.button.small href=(request.store_url("?view=deleted")) { "Show deleted secrets" } }
         }
     };
-    callout(if done == "offboarded-partly" { Tone::Bad } else { Tone::Good }, body)
+    callout(if done.ends_with("-partly") { Tone::Bad } else { Tone::Good }, body)
 }
 
 /// The query's `undo` names what the notice `done` reports as deleted.

@@ -22,7 +22,7 @@ const NO_ID: &str = "00000000000000000000000000000000";
 
 /// The fields of all forms. The values are valid enough to reach the node, and destroy nothing that another request
 /// needs.
-const FORM: [(&str, &str); 21] = [
+const FORM: [(&str, &str); 22] = [
     ("source", STORE),
     ("target", "unseen-store"),
     ("secrets", TAKEN),
@@ -44,6 +44,7 @@ const FORM: [(&str, &str); 21] = [
     ("member", "clerk"),
     ("role", "reporter"),
     ("secrets_max", "100"),
+    ("old_project", "shop"),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -25,7 +25,8 @@ async fn save_draft(cluster: &SharedCluster, pages: &Pages, draft: &[(&str, &str
     let path = account_path(cluster, "/apps/worker/shop/values");
     let draft = [draft, &[("store", "shop")]].concat();
     let review = pages.post(&path, &draft).await.text();
-    let (base, accepted) = (find_base(&review), Pages::find_values(&review, "accepted").join("\n"));
+    let base = find_base(&review);
+    let accepted = Pages::find_values(&review, "accepted").join("\n");
     pages.post(&path, &[&draft[..], &[("base", &base), ("accepted", &accepted)]].concat()).await
 }
 

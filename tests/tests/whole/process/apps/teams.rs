@@ -129,7 +129,7 @@ async fn values_leave_their_environment_only_with_consent() {
 
     let pages = cluster.sign_in().await;
     let edit = format!("/accounts/{}/apps/worker/shop-prod/edit", cluster.account);
-    let form = [("project", "shop"), ("environment", "staging"), ("leave_environment", "yes")];
+    let form = [("project", "shop"), ("environment", "staging"), ("leave_environment", "to:staging")];
     assert_contains(&pages.post(&edit, &form[..2]).await.text(), &["out of prod"]);
     assert_eq!(cluster.json("app show shop-prod").await["environment"], "prod");
     assert_eq!(pages.post(&edit, &form).await.status, 303);

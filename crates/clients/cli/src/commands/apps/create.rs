@@ -184,7 +184,8 @@ async fn check_existing_are_equal(
 /// Checks the names that the cluster would reject, so that a dry run reports them too.
 fn check_options(arguments: &AppCreate) -> Result<(), Failure> {
     arguments.place.project.as_deref().map(types::ProjectName::new).transpose().map_err(misused)?;
-    arguments.place.environment.as_deref().map(types::EnvironmentName::new).transpose().map_err(misused)?;
+    let environment = arguments.place.environment.as_deref().filter(|name| *name != types::ALL_ENVIRONMENTS);
+    environment.map(types::EnvironmentName::new).transpose().map_err(misused)?;
     Ok(())
 }
 

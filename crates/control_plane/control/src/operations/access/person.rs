@@ -48,9 +48,12 @@ pub(super) fn review(
         let former_stores = name_stores(state, caller, &offboarded.stores)?;
         // Otherwise a tenant would learn who has left another account.
         if !former_stores.is_empty() {
-            let (offboarded_ms, former_stores_incomplete) = (offboarded.time.get(), offboarded.is_incomplete);
-            review.summary =
-                v1::ListAccessReply { former_stores, offboarded_ms, former_stores_incomplete, ..review.summary };
+            review.summary = v1::ListAccessReply {
+                former_stores,
+                offboarded_ms: offboarded.time.get(),
+                former_stores_incomplete: offboarded.is_incomplete,
+                ..review.summary
+            };
         }
     }
     Ok(review)

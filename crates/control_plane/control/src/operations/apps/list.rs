@@ -59,8 +59,14 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListAppsRequest) -> Resu
         let is_visible = |app: &AppRecord| wanted.includes(&app.place()) && caller.sees_store(account, app.store);
         if message.deleted {
             let found = state.deleted_apps(account, now, after.as_ref(), size, is_visible)?;
-            let apps = found.items.iter().map(|(consumer, deleted)| show_deleted(&state, consumer, deleted));
-            return Ok(v1::ListAppsReply { apps: apps.collect::<Result<_, _>>()?, next_page: page_token(found.next) });
+            let mut apps = Vec::new();
+            for (consumer, deleted) in &found.items {
+                if can_come_back(&state, deleted)? {
+                    let may_undelete = super::may_undelete(&state, caller.principal(), consumer, now)?;
+                    apps.push(v1::App { may_undelete, ..show_deleted(&state, consumer, deleted)? });
+                }
+            }
+            return Ok(v1::ListAppsReply { apps, next_page: page_token(found.next) });
         }
 
         let found = state.apps(account, after.as_ref(), size, is_visible)?;
@@ -180,6 +186,13 @@ fn show_counted(
     let summary = survey.summarise(consumer, app)?;
     let uncounted = show_uncounted(state, consumer, app)?;
     Ok(v1::App { passed: summary.passed as u32, not_passed: summary.not_passed as u32, ..uncounted })
+}
+
+/// An app needs its store. Only one that was empty is created again.
+fn can_come_back(state: &State, deleted: &DeletedAppRecord) -> Result<bool, RecordError> {
+    let store = deleted.app.store;
+    let was_empty = deleted.store.as_ref().is_some_and(|store| store.secrets == 0);
+    Ok(was_empty || state.store(store)?.is_some() || state.deleted_store(store)?.is_some())
 }
 
 fn show_deleted(state: &State, consumer: &ConsumerRef, deleted: &DeletedAppRecord) -> Result<v1::App, RecordError> {

@@ -77,7 +77,7 @@ impl SourceView<'_> {
 
             let version = self.state.served_version(*id, record)?;
             shown.version = version.get();
-            shown.staged = version != record.current;
+            shown.staged = version != record.current || record.is_provisional();
             shown.written_ms = record.inline_entry(version).map_or(0, |entry| entry.created.get());
             shown.author =
                 self.state.authors(*id)?.find_run(version).map(|(_, name)| name.to_string()).unwrap_or_default();

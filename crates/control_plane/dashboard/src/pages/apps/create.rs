@@ -88,7 +88,7 @@ async fn preview(request: &PageRequest, dry_run: v1::CreateAppWithValuesRequest,
 
     let footer = html! {
         @if shares_name {
-            @let label = "A store or service has this name. Share its secrets with the app.";
+            @let label = "A store or service has this name. Make it part of the app. Whoever reads it also gets the new values.";
             (ui::callout(Tone::Warn, checkbox(label, "reuse", &name, false)))
         }
         (import::render_confirm("Create app"))

@@ -7,7 +7,7 @@ use super::{name_of, url_of};
 use crate::{
     listing::{self, Listing},
     pages::services::refer_to_consumer,
-    problem::Problem,
+    problem::{ACCEPTED, Problem},
     request::{PageRequest, PageResult, finish},
     ui::{
         self,
@@ -15,9 +15,13 @@ use crate::{
     },
 };
 
-pub(super) async fn render_list(request: &PageRequest) -> Result<Html, Problem> {
+pub(super) async fn fetch_all(request: &PageRequest) -> Result<Vec<v1::App>, Problem> {
     let message = v1::ListAppsRequest { account: request.account_id(), deleted: true, ..Default::default() };
-    let mut apps = listing::fetch_all(request, message).await?;
+    listing::fetch_all(request, message).await
+}
+
+pub(super) async fn render_list(request: &PageRequest) -> Result<Html, Problem> {
+    let mut apps = fetch_all(request).await?;
     apps.sort_by_key(|app| std::cmp::Reverse(app.deleted_ms));
     let listing = Listing::select(request, apps, |app| format!("{} {} {}", name_of(app), app.project, app.environment));
 
@@ -29,7 +33,7 @@ pub(super) async fn render_list(request: &PageRequest) -> Result<Html, Problem> 
                 td { (ui::when(app.deleted_ms)) }
                 td.wide { (ui::when(app.undelete_until_ms)) }
                 td.buttons {
-                    @if request.may_within::<v1::UndeleteAppRequest>() {
+                    @if app.may_undelete {
                         @let command = request.command(format!("app delete {name} --undo"));
                         @let form = Form::new(request.account_url("/restore-app"), command).with("app", &name);
                         @let text = html! { p { "This restores its variables and bindings, but not its tokens and issuer rules." } };
@@ -48,16 +52,27 @@ pub(crate) async fn restore(request: &PageRequest) -> PageResult {
     let app = request.form.text("app");
     let (kind, name) = app.split_once('/').unwrap_or(("worker", &app));
     let consumer = Some(refer_to_consumer(request, kind, name.to_owned())?);
-    let reply = request.call(v1::UndeleteAppRequest { consumer: consumer.clone() }).await?;
+    let reply = match request.call(v1::UndeleteAppRequest { consumer: consumer.clone() }).await {
+        Err(problem) if problem.reason() == "store_exists" => {
+            return Err(
+                problem.with_offer(html! { p { "The app's store needs that name. Delete the other store first." } })
+            );
+        }
+        reply => reply?,
+    };
 
-    if reply.secrets_lost > 0 {
+    // Normally the node has asked about these losses.
+    let is_news = !request.form.has(ACCEPTED);
+    if is_news && reply.secrets_lost > 0 {
         request.api.warn(format!(
             "{} had been destroyed, and did not come back",
             ui::count(reply.secrets_lost.into(), "variable")
         ));
     }
-    if !reply.bindings_lost.is_empty() {
+    if is_news && !reply.bindings_lost.is_empty() {
         request.api.warn(format!("these bindings could not be restored: {}", reply.bindings_lost.join(", ")));
     }
-    finish(&url_of(request, &v1::App { consumer, ..Default::default() }), "app-restored", reply.receipt)
+    let is_whole = reply.secrets_lost == 0 && reply.bindings_lost.is_empty();
+    let notice = if is_whole { "app-restored" } else { "app-restored-partly" };
+    finish(&url_of(request, &v1::App { consumer, ..Default::default() }), notice, reply.receipt)
 }

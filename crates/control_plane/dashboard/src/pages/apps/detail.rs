@@ -5,8 +5,8 @@ use maud::{Html, html};
 use wire::v1::{self, list_access_request::Target};
 
 use super::{
-    By, LABELS, begin_page, find, history, label_in_project, list_allowed, make_url, name_of, render_label_fields,
-    review::Editing, shows_history, url_of, values,
+    By, LABELS, begin_page, deleted, find, history, label_in_project, list_allowed, make_url, name_of,
+    render_label_fields, review::Editing, shows_history, url_of, values,
 };
 use crate::{
     pages::{access, consumers, rollouts, services},
@@ -25,7 +25,9 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let (environments, allowed) = futures::try_join!(render_environments(request, &app), list_allowed(request, &app))?;
     let editing = Editing::choose(&allowed, reply.is_protected);
     // Without its store, only a role for the account covers the app.
-    let may_delete = allowed.may::<v1::DeleteAppRequest>() || request.may::<v1::DeleteAppRequest>();
+    let may_delete_app = allowed.may::<v1::DeleteAppRequest>() || request.may::<v1::DeleteAppRequest>();
+    let store_stays = reply.store_is_shared || app.store_name.is_empty();
+    let may_delete = may_delete_app && (store_stays || allowed.may::<v1::DeleteStoreRequest>());
 
     let actions = html! {
         a.button href=(services::make_url(request, "")) { "Bindings and tokens" }
@@ -33,7 +35,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
             (render_edit_dialog(request, &app))
             (render_rename_dialog(request, &app))
         }
-        @if may_delete { (render_delete_dialog(request, &name, reply.store_is_shared)) }
+        @if may_delete { (render_delete_dialog(request, &app, reply.store_is_shared)) }
     };
 
     let page = begin_page(request, &name).lead(render_lead(request, &app, reply.is_protected)).actions(actions);
@@ -114,6 +116,10 @@ fn render_lead(request: &PageRequest, app: &v1::App, is_protected: bool) -> Html
 
 fn render_edit_dialog(request: &PageRequest, app: &v1::App) -> Html {
     let form = Form::in_account(request, make_url(request, "/edit"), &format!("app create {}{LABELS}", name_of(app)));
+    let form = form
+        .with("store_id", &app.store_id)
+        .with("old_project", &app.project)
+        .with("old_environment", &app.environment);
     form.dialog(
         "Edit",
         "",
@@ -127,7 +133,7 @@ fn render_rename_dialog(request: &PageRequest, app: &v1::App) -> Html {
     let form =
         Form::in_account(request, make_url(request, "/rename"), &format!("app rename {} {{name}}", name_of(app)));
     let hint = "Programs and the machines' rules can go on using the old name.";
-    form.dialog(
+    form.with("store_id", &app.store_id).dialog(
         "Rename",
         "",
         "Rename app",
@@ -136,20 +142,27 @@ fn render_rename_dialog(request: &PageRequest, app: &v1::App) -> Html {
     )
 }
 
-fn render_delete_dialog(request: &PageRequest, name: &str, store_is_shared: bool) -> Html {
+fn render_delete_dialog(request: &PageRequest, app: &v1::App, store_is_shared: bool) -> Html {
+    let name = name_of(app);
     let store = if store_is_shared { "Its store stays, because others bind it." } else { "So is its store." };
     let text = html! {
         p { "Its programs can no longer read their variables. Its bindings, tokens and issuer rules are deleted with it. " (store) }
         p {
             (ui::with_code(&format!(
-                "You can restore all but the tokens and rules during the retention period. \
+                "All but the tokens and rules can be restored during the retention period. \
              The `[[peer]]` rules on your machines stay: remove them with `cinnabar app deny {name}`."
             )))
         }
     };
 
     let form = Form::new(make_url(request, "/delete"), request.command(format!("app delete {name}")));
-    form.dialog("Delete", "", &format!("Delete {name}?"), text, html! { button.danger { "Delete" } })
+    form.with("store_id", &app.store_id).dialog(
+        "Delete",
+        "",
+        &format!("Delete {name}?"),
+        text,
+        html! { button.danger { "Delete" } },
+    )
 }
 
 fn render_holders(entries: &[&v1::OutdatedHolder]) -> Html {
@@ -222,8 +235,21 @@ async fn render_readers(request: &PageRequest, app: &v1::App) -> Result<Html, Pr
     })
 }
 
-pub(crate) async fn rename(request: &PageRequest) -> PageResult {
+/// Returns the app that the URL names, unless the form was opened for an earlier app of that name.
+async fn find_app_of_form(request: &PageRequest) -> Result<Option<v1::ConsumerRef>, Problem> {
     let consumer = consumers::consumer_ref(request)?;
+    // If the app is gone, this may be a retry, to which the node has the response.
+    if request.form.has("store_id")
+        && let Ok(apps) = find(request, By::Consumer(consumer.clone().unwrap_or_default())).await
+        && apps.iter().any(|app| app.store_id != request.form.text("store_id"))
+    {
+        return Err(Problem::invalid("", "Another app has this name now, so nothing was changed. Reload the page."));
+    }
+    Ok(consumer)
+}
+
+pub(crate) async fn rename(request: &PageRequest) -> PageResult {
+    let consumer = find_app_of_form(request).await?;
     let name = request.form.text("name");
     let renamed = display::format_consumer(consumer.as_ref().map_or(0, |consumer| consumer.kind), &encode(&name));
 
@@ -232,22 +258,28 @@ pub(crate) async fn rename(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn edit(request: &PageRequest) -> PageResult {
+    let form = &request.form;
+    // A field that was left as it was must not undo somebody else's change.
+    let read_changed = |name: &str| Some(form.text(name)).filter(|text| *text != form.text(&format!("old_{name}")));
+    // An answer holds only for the environment that the question named.
+    let consent = format!("to:{}", form.text("environment"));
     let message = v1::ChangeAppRequest {
-        consumer: consumers::consumer_ref(request)?,
-        request_id: request.form.request_id(),
-        project: Some(request.form.text("project")),
-        environment: Some(request.form.text("environment")),
-        leave_environment: request.form.has("leave_environment"),
-        force: request.form.has("force"),
+        consumer: find_app_of_form(request).await?,
+        request_id: form.request_id(),
+        project: read_changed("project"),
+        environment: read_changed("environment"),
+        leave_environment: form.text("leave_environment") == consent,
+        force: form.text("force") == consent,
         ..Default::default()
     };
+    if message.project.is_none() && message.environment.is_none() {
+        return finish(&make_url(request, ""), "", None);
+    }
+
     request.api.call(message).await.map_err(|error| {
         let offer = match error.reason.as_str() {
-            "values_leave_environment" => checkbox("Move the values", "leave_environment", "yes", false),
-            wire::reason::READERS_CUT_OFF => html! {
-                input type="hidden" name="leave_environment" value="yes";
-                (checkbox("Cut off these readers", "force", "yes", false))
-            },
+            "values_leave_environment" => checkbox("Move the values", "leave_environment", &consent, false),
+            wire::reason::READERS_CUT_OFF => checkbox("Cut off these readers", "force", &consent, false),
             _ => return Problem::from(error),
         };
         Problem::from(error).with_offer(offer)
@@ -266,8 +298,12 @@ pub(crate) async fn allow(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn delete(request: &PageRequest) -> PageResult {
-    let message =
-        v1::DeleteAppRequest { consumer: consumers::consumer_ref(request)?, request_id: request.form.request_id() };
-    let next = add_query(&request.account_url("/apps"), &[("undo", &consumers::name(request))]);
-    finish(&next, "app-deleted", request.call(message).await?.receipt)
+    let consumer = find_app_of_form(request).await?;
+    let reply = request.call(v1::DeleteAppRequest { consumer, request_id: request.form.request_id() }).await?;
+
+    let name = consumers::name(request);
+    let deleted = deleted::fetch_all(request).await.unwrap_or_default();
+    let may_undo = deleted.iter().any(|app| app.may_undelete && name_of(app) == name);
+    let next = add_query(&request.account_url("/apps"), &[("undo", if may_undo { &name } else { "" })]);
+    finish(&next, "app-deleted", reply.receipt)
 }

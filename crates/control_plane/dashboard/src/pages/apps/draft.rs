@@ -132,9 +132,10 @@ impl Draft {
         }
         let seen = self.seen.get(&name_variable(&row.name))?;
         let what = match (row.action(), current) {
-            (ChangeAction::Added, _) if seen.is_empty() => return None,
-            (ChangeAction::Added, _) => html! { "was deleted after you opened this page." },
+            // A variable that only a running rollout has is added again.
             (_, Some(current)) if shorten_etag(current) == seen => return None,
+            (ChangeAction::Added, None) if seen.is_empty() => return None,
+            (ChangeAction::Added, None) => html! { "was deleted after you opened this page." },
             (_, Some(current)) => html! {
                 @if seen.is_empty() { "exists already." } @else { "has changed since you opened this page." }
                 (describe_writer(current))

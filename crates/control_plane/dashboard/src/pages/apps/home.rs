@@ -133,7 +133,7 @@ impl Activity {
         let proposals = request.call(v1::ListProposalsRequest { account: request.account_id() });
         let (listed, mut rollouts) = futures::try_join!(proposals, rollouts::fetch_all(request))?;
         let mut proposals = listed.proposals;
-        proposals.retain(|proposal| proposal.state() == ProposalState::Pending);
+        proposals.retain(|proposal| proposal.state() == ProposalState::Pending && !proposal.outdated);
         proposals.sort_by_key(|proposal| !proposal.may_approve);
 
         let mut stores = BTreeSet::new();

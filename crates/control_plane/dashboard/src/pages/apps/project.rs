@@ -58,10 +58,10 @@ impl Comparison {
     }
 
     fn has_gap(&self, name: &str) -> bool {
-        self.columns.iter().any(|column| match column.variables.get(name) {
-            Some(variable) => variable.status() != VariableStatus::Passed,
-            None => column.is_complete,
-        })
+        let is_passed = |column: &Column| {
+            column.variables.get(name).is_some_and(|variable| variable.status() == VariableStatus::Passed)
+        };
+        !self.columns.iter().all(is_passed)
     }
 
     /// A name that is a secret anywhere is added as a secret.
@@ -132,11 +132,7 @@ impl Column {
     }
 
     fn render_missing(&self, request: &PageRequest, name: &str, is_plain: bool) -> Html {
-        if !self.is_complete {
-            return ui::badge(Tone::Plain, "Not visible");
-        }
-
-        let badge = ui::badge(Tone::Warn, "Missing");
+        let badge = ui::badge(Tone::Warn, if self.is_complete { "Missing" } else { "Missing, or hidden from you" });
         if !self.may_edit {
             return badge;
         }

@@ -47,7 +47,9 @@ fn evict_oldest_if_full(view: &mut View<'_>) -> Result<(), Halt> {
     for key::Offboarded { person } in view.state.keys_of(&Prefix::keyspace(Keyspace::Offboarded)) {
         all.extend(view.read(key::Offboarded { person })?.map(|record| (record.time, person)));
     }
-    if let Some(&(_, person)) = all.iter().min().filter(|_| all.len() >= OFFBOARDED_MAX) {
+    if all.len() >= OFFBOARDED_MAX
+        && let Some(&(_, person)) = all.iter().min()
+    {
         view.delete(key::Offboarded { person });
     }
     Ok(())

@@ -92,7 +92,7 @@ async fn audit_entry_opens_to_show_everything_and_pages_cause_no_denial() {
             .ok_or_else(String::new)
     })
     .await;
-    assert_contains(&log, &[" refused<", "<summary><bdi>dev secrets.write denied"]);
+    assert_contains(&log, &[" rejected<", "<summary><bdi>dev secrets.write denied"]);
     assert!(
         log.split("<li><bdi>first-operator ").skip(1).all(|line| !line.split('<').next().unwrap().contains("denied")),
         "{log}"

@@ -1,6 +1,7 @@
 //! A change says what it will do before it happens, and can be undone afterwards.
 
 use tests::{
+    clients::Pages,
     process::{Fleet, FleetOptions, until},
     support::apps::{AppCluster, SharedCluster, assert_contains},
 };
@@ -99,6 +100,24 @@ async fn deleted_app_is_listed_and_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn app_that_comes_back_without_a_binding_is_not_called_restored() {
+    let cluster = SharedCluster::join().await;
+    let pages = cluster.sign_in().await;
+    cluster.create_app("shop", "DB=kept\n", "").await;
+    cluster.create_store("shared", "COMMON=1\n").await;
+    cluster.ok("consumer bind shop --store shared").await;
+    cluster.ok("app delete shop --yes").await;
+    cluster.ok("store delete shared --force --yes").await;
+
+    let path = account_path(&cluster, "/restore-app");
+    let restored = pages.post_past(&path, &[("app", "shop")], &["permanently loses these bindings: shared"]).await;
+
+    let page = follow(&pages, restored).await;
+    assert_contains(&page, &["Only a part of the app is restored"]);
+    assert!(!page.contains("App restored"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn deleted_store_comes_back_with_its_secrets_under_a_free_name() {
     let cluster = SharedCluster::join().await;
     let pages = cluster.sign_in().await;
@@ -122,7 +141,68 @@ async fn deleted_store_comes_back_with_its_secrets_under_a_free_name() {
     let path = account_path(&cluster, "/stores/keys/delete");
     let bound = pages.post(&path, &[]).await.text();
     assert!(bound.contains("Delete it anyway") && !bound.contains("use force"), "{bound}");
-    assert_contains(&follow(&pages, pages.post(&path, &[("force", "yes")]).await).await, &["Store deleted"]);
+    let deleted = pages.post_past(&path, &[("force", "yes")], &["the store cannot be restored"]).await;
+    assert_contains(&follow(&pages, deleted).await, &["Store deleted"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn app_whose_secrets_are_destroyed_is_not_offered_for_restoring() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_app("shop", "DB=1\n", "").await;
+    cluster.ok("account quota set --undelete-secrets 1").await;
+    cluster.ok("app delete shop --yes").await;
+    assert_contains(&cluster.ok("app list --deleted").await, &["shop"]);
+
+    cluster.create_app("blog", "DB=1\n", "").await;
+    cluster.ok("app delete blog --yes").await;
+
+    assert!(!cluster.ok("app list --deleted").await.contains("blog"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletion_page_shows_the_warnings_that_it_accepts() {
+    let cluster = SharedCluster::join().await;
+    let pages = cluster.sign_in().await;
+    cluster.create_app("shop", "A=own\nB=own\n", "").await;
+    cluster.create_store("shared", "A=1\nB=1\n").await;
+    cluster.ok("consumer bind shop --store shared").await;
+
+    for (name, is_permanent) in [("A", false), ("B", true)] {
+        let path = account_path(&cluster, &format!("/stores/shop/secrets/{name}/delete"));
+        let page = pages.get(&path).await.text();
+        assert_contains(&page, &[&format!("will get {name} from shared/{name}"), "You can undo this"]);
+        let [accepted, seen] = ["accepted", "seen"].map(|field| Pages::find_values(&page, field).join("\n"));
+        if is_permanent {
+            cluster.ok("account quota set --undelete-window 0s").await;
+        }
+
+        let response = pages.post(&path, &[("name", name), ("accepted", &accepted), ("seen", &seen)]).await;
+        assert_eq!(response.text().contains("Nothing is saved yet"), is_permanent, "{}", response.text());
+        assert_eq!(response.status == 303, !is_permanent);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_names_what_it_leaves_out_and_leads_to_the_new_rollout() {
+    let cluster = SharedCluster::join().await;
+    let pages = cluster.sign_in().await;
+    cluster.create_app("shop", "A=old\nC=old\n", "").await;
+    cluster.ok("rollout default shop --stages 100% --soak 1h").await;
+    cluster.expect(0, "A=new\nB=new\nC=new\n", "secret import shop - --update").await;
+
+    // The rollout has added B, which is no conflict for a draft.
+    let app = account_path(&cluster, "/apps/worker/shop");
+    let page = pages.get(&app).await.text();
+    assert_contains(&page, &["id=\"staged-B\""]);
+    let review = pages.post(&format!("{app}/values"), &[("store", "shop"), (&find_field(&page, "B"), "fixed")]).await;
+    assert_contains(&review.text(), &["this ends the rollout of", "Save 3 changes"]);
+
+    cluster.ok("rollout abort shop/A").await;
+    cluster.expect(0, "other", "secret set shop/C --now").await;
+    let back = format!("{}{}", pages.base, account_path(&cluster, "/rollouts?id=1.1"));
+    let path = account_path(&cluster, "/stores/shop/secrets/A/retry");
+    let retried = pages.post_past(&path, &[("version", "2"), ("back", &back)], &["since the first attempt: C"]).await;
+    assert_contains(&follow(&pages, retried).await, &["started the rollout again", "Soaking", ">Abort<"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

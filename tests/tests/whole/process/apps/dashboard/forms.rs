@@ -82,3 +82,41 @@ async fn missing_variable_is_added_with_its_type() {
         &["name=\"plain\" value=\"yes\" checked"],
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn edit_of_an_app_changes_only_what_was_edited_and_agreed() {
+    let cluster = SharedCluster::join().await;
+    let pages = cluster.sign_in().await;
+    cluster.add_environments(&["dev", "qa"]).await;
+    cluster.create_app("shop", "A=1\n", "--project old --environment dev").await;
+    let path = account_path(&cluster, "/apps/worker/shop/edit");
+    let edit = async |environment: &str, answer: &str| {
+        let unchanged = [("project", "old"), ("old_project", "old"), ("old_environment", "dev")];
+        pages
+            .post(&path, &[&unchanged[..], &[("environment", environment), ("leave_environment", answer)]].concat())
+            .await
+    };
+
+    let answer = tests::clients::Pages::find_values(&edit("qa", "").await.text(), "leave_environment").concat();
+    assert_contains(&edit("*", &answer).await.text(), &["Move the values"]);
+    cluster.ok("app create shop --project new --environment dev").await;
+    assert_eq!(edit("qa", &answer).await.status, 303);
+
+    let app = cluster.json("app show shop").await;
+    assert_eq!([&app["project"], &app["environment"]], ["new", "qa"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn form_of_an_earlier_app_leaves_its_namesake_alone() {
+    let cluster = SharedCluster::join().await;
+    let pages = cluster.sign_in().await;
+    cluster.create_app("shop", "A=1\n", "").await;
+    let store = cluster.json("store show shop").await["id"].as_str().unwrap().to_owned();
+    cluster.ok("app delete shop --yes").await;
+    cluster.create_app("shop", "A=2\n", "").await;
+
+    let response = pages.post(&account_path(&cluster, "/apps/worker/shop/delete"), &[("store_id", &store)]).await;
+
+    assert_contains(&response.text(), &["Another app has this name now"]);
+    cluster.ok("app show shop").await;
+}

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tests::support::apps::{SharedCluster, assert_contains};
+use tests::support::apps::{AppCluster, SharedCluster, assert_contains};
 
 use super::{
     super::approvals::{Team, propose},
@@ -13,7 +13,7 @@ use super::{
 async fn home_page_shows_what_is_missing_rolling_out_or_waiting() {
     let Team { cluster, ana, ben, .. } = &Team::start(1).await;
     cluster.expect(0, "flag-next", "secret set stage/FLAG --stages 100% --soak 1h").await;
-    propose(ana, "db-second", "secret set shop/DB").await;
+    let first = propose(ana, "db-second", "secret set shop/DB").await;
     cluster.expect(0, "COMMON=1\n", "app create common --from - --environment staging").await;
     for (app, file) in [("api-staging", "A=1\nB=1\n"), ("web-staging", "C=1\n"), ("api-dev", "A=1\n")] {
         let environment = app.split_once('-').unwrap().1;
@@ -36,6 +36,44 @@ async fn home_page_shows_what_is_missing_rolling_out_or_waiting() {
     assert_contains(&pages.post(&path, &[("value", "db-third")]).await.text(), &["prod is protected", "Propose it"]);
     let proposed = pages.post(&path, &[("value", "db-third"), ("propose", "yes"), ("note", "ticket-7")]).await;
     assert_contains(&follow(&pages, proposed).await, &["Proposal saved", "ticket-7"]);
+
+    // Once one of the two is applied, the other one waits for nobody.
+    ben.ok(&format!("proposal approve {first} --yes")).await;
+    assert!(!pages.get(&format!("/accounts/{}/apps", cluster.account)).await.text().contains("Waits for"));
+    assert_contains(&pages.get("/proposals").await.text(), &["Outdated"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_work_before_the_feature_level_is_raised() {
+    let cluster = AppCluster::start_at_level(11, 1).await;
+    let pages = cluster.sign_in().await;
+    cluster.create_app("shop", "A=1\n", "--project shop").await;
+
+    let in_account =
+        ["/apps", "/apps?view=deleted", "/apps?project=shop", "/apps/worker/shop", "/stores/shop/secrets/A/delete"];
+    let paths = in_account.map(|path| format!("/accounts/{}{path}", cluster.account));
+    for path in paths.iter().map(String::as_str).chain(["/proposals", "/tokens"]) {
+        assert_eq!(pages.get(path).await.status, 200, "{path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn team_is_offered_only_the_deletions_and_restores_that_work() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_app("shop", "A=1\n", "").await;
+    cluster.create_store("shared", "B=1\n").await;
+    cluster.ok("consumer bind shop --store shared").await;
+    let app = account_path(&cluster, "/apps/worker/shop");
+
+    let deployer = cluster.add_person(&format!("dep-{}", cluster.account), &["deployer/shop"]).await;
+    assert!(!cluster.sign_in_with(&deployer.token).await.get(&app).await.text().contains("Delete shop?"));
+
+    let owner = cluster.add_person(&format!("own-{}", cluster.account), &["admin/shop", "deployer/shop"]).await;
+    let pages = cluster.sign_in_with(&owner.token).await;
+    assert_contains(&pages.get(&app).await.text(), &["Delete shop?"]);
+    let deleted = pages.post_past(&format!("{app}/delete"), &[], &["you cannot restore this app yourself"]).await;
+    assert!(!follow(&pages, deleted).await.contains(">Undo<"));
+    assert!(!pages.get(&account_path(&cluster, "/apps?view=deleted")).await.text().contains("Restore shop?"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
