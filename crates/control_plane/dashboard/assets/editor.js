@@ -110,6 +110,10 @@ function handleClick(button) {
     markRow(row);
     /** @type {HTMLElement | null} */ (row.querySelector("[data-undo]"))?.focus();
   }
+  // Like typing, these outdate the review and its answers.
+  if (button.matches("[data-discard], [data-undo], [data-delete]")) {
+    form?.querySelector("[name=store]")?.dispatchEvent(new Event("input", { bubbles: true }));
+  }
   updateBar();
 }
 

@@ -107,8 +107,11 @@ async function submit(form, button) {
   // After an error, the preview keeps its input, and the button for another attempt.
     const hasFailed = answer.status === 0 || answer.status >= 400;
     const preview = hasFailed && buttons.some((button) => button.matches("[data-confirm]")) ? findAll(form, "[data-preview]") : [];
-    // The next question must not drop the answers to the earlier ones.
-    const answers = findAll(form, ".outcome .check:has(:checked), .outcome [type=hidden]").filter((field) => !field.closest("[data-preview]"));
+    // An answer outlasts the next question, unless that asks for it again.
+    const askedAgain = findAll(answer.responseXML ?? form, "#part [type=checkbox]").map((box) => box.getAttribute("name"));
+    const answers = findAll(form, ".outcome .check:has(:checked), .outcome [type=hidden]").filter(
+        (field) => !field.closest("[data-preview]") && !askedAgain.includes(field.querySelector("input")?.name ?? ""),
+    );
     showOutcome(form, [...preview, ...answers, ...liftPart(answer)]);
     if (form.matches("[data-edited]")) withdrawQuestions(form);
 }

@@ -149,7 +149,7 @@ fn render_delete_dialog(request: &PageRequest, app: &v1::App, store_is_shared: b
         p { "Its programs can no longer read their variables. Its bindings, tokens and issuer rules are deleted with it. " (store) }
         p {
             (ui::with_code(&format!(
-                "All but the tokens and rules can be restored during the retention period. \
+                "As long as the account retains its secrets, all but the tokens and rules can be restored. \
              The `[[peer]]` rules on your machines stay: remove them with `cinnabar app deny {name}`."
             )))
         }
