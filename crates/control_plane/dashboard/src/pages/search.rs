@@ -56,7 +56,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
 
 pub(super) fn render_form(request: &PageRequest) -> Html {
     html! {
-        form.search role="search" action=(request.account_url("/search")) autocomplete="off" {
+        form.search role="search" aria-label="Secrets" action=(request.account_url("/search")) autocomplete="off" {
             input type="search" name="search" value=(request.query.text("search")) placeholder="Search all stores"
                 aria-label="Search all stores";
         }
