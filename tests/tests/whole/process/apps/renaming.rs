@@ -101,3 +101,14 @@ async fn rule_of_a_machine_opens_only_the_app_that_it_was_written_for() {
     cluster.ok(&format!("app deny bazaar {options}")).await;
     cluster.expect(4, "", &get("bazaar")).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_of_an_app_leaves_out_a_withheld_variable() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_app("shop", "A=1\nPATH=/opt\n", "").await;
+
+    assert_contains(&cluster.ok("app create copy --like shop").await, &["PATH is withheld"]);
+
+    cluster.create_token("copy").await;
+    assert_eq!(cluster.print_variables("copy", "", "A").await.stdout, "1\n");
+}

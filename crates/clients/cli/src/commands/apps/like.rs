@@ -68,13 +68,16 @@ impl<'a> Model<'a> {
             if !matches!(&variable.sources[..], [only] if only.origin() == v1::VariableOrigin::OwnStore) {
                 continue;
             }
-            if variable.status() == v1::VariableStatus::Denied {
-                let name = variable.name;
-                session.out.warn(&format!(
+            // The copy gets what the app's program gets.
+            let name = &variable.name;
+            match variable.status() {
+                v1::VariableStatus::Denied => session.out.warn(&format!(
                     "warning: {name} lacks the app's scope, so it is left out, and hides no shared value in the copy"
-                ));
-            } else {
-                variables.extend(variable.sources);
+                )),
+                v1::VariableStatus::Withheld => {
+                    session.out.warn(&format!("warning: {name} is withheld from the app, so it is left out"));
+                }
+                _ => variables.extend(variable.sources),
             }
         }
         Ok(Self { session, client, app, variables, place })
