@@ -133,8 +133,8 @@ pub struct Join {
     /// `cluster promote`. A node that was removed does not add itself again.
     pub voter: bool,
     /// Edges only: replace a registered edge with the same name, for example when a machine is rebuilt. The new edge
-    /// waits until the old one has been unreachable for a minute, then removes it. Both must have the same labels and
-    /// key domains.
+    /// waits until the old one has been unreachable for a minute, then removes it. The new edge must get the same
+    /// labels, unless it joins with a pod token, and all of the old edge's environments and key domains.
     pub replace: bool,
     /// Kubernetes edges only: file containing the pod's service account token. If it matches an issuer rule, the edge
     /// joins without a join token. Requires `pin_file`.
