@@ -5,7 +5,10 @@ use futures::StreamExt;
 use wire::v1::{self, export_audit_reply::Part};
 
 use super::{comment, create_secret};
-use crate::harness::{Cluster, until, with_store};
+use crate::harness::{Cluster, with_store};
+
+/// Each round makes 150 writes and restarts a node, so its duration depends on the machine.
+const ROUNDS_MAX: usize = 20;
 
 async fn export(client: &Client, since_ms: u64) -> Vec<v1::AuditEntry> {
     let filter = Some(v1::AuditFilter { since_ms, ..Default::default() });
@@ -28,7 +31,9 @@ async fn audit_export_fetches_missing_entries_from_peers() {
     with_store(&others).await;
     create_secret(&cluster.client(&[3]), "A").await;
 
-    let gap = until("node 3 catches up from a snapshot", async || {
+    // The leader compacts its log in the background, so node 3 may still find its entries there.
+    let mut missing = Vec::new();
+    for _ in 0..ROUNDS_MAX {
         nodes.pop().unwrap().stop().await;
         let edit = async |nth: u32| drop(others.change_secret(comment("A", &nth.to_string())).await.unwrap());
         futures::stream::iter(0..150).for_each_concurrent(8, edit).await;
@@ -36,15 +41,13 @@ async fn audit_export_fetches_missing_entries_from_peers() {
         nodes.push(cluster.start(3).await);
         nodes[2].ready().await;
         others.change_secret(comment("A", "back")).await.unwrap();
-        cluster
-            .client(&[3])
-            .list_audit(v1::ListAuditRequest { limit: 1000, ..Default::default() })
-            .await
-            .unwrap()
-            .missing
-            .pop()
-    })
-    .await;
+        let request = v1::ListAuditRequest { limit: 1000, ..Default::default() };
+        missing = cluster.client(&[3]).list_audit(request).await.unwrap().missing;
+        if !missing.is_empty() {
+            break;
+        }
+    }
+    let gap = missing.pop().expect("node 3 has caught up from a snapshot");
 
     // The new node must accept whichever voter leads.
     others.cluster_transfer(v1::ClusterTransferRequest { node: "2".into() }).await.unwrap();
