@@ -4,8 +4,8 @@
 # `cargo test` runs one test binary at a time, so the cores would idle while the tests of whole clusters wait. Here those run beside the
 # other binaries.
 
-# Only a binary that hangs takes this long.
-binary_timeout=30m
+# Only a binary that hangs takes this long. The tests of whole clusters need over half of it on two slow cores.
+binary_timeout=60m
 
 run_core_tier() {
     local directory binary log
