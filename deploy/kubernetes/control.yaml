@@ -160,7 +160,7 @@ spec:
       initContainers:
         # Writes the configuration, then waits until this node has bootstrapped a cluster or has a join token.
         - name: wait
-          image: "cinnabar:0.4.0"
+          image: "cinnabar:0.5.0"
           imagePullPolicy: IfNotPresent
           env:
           - name: CINNABAR_CONFIG
@@ -203,7 +203,7 @@ spec:
               until [ -e /var/lib/cinnabar/start ] && [ ! -e /config/hold ]; do sleep 2; done
       containers:
         - name: control
-          image: "cinnabar:0.4.0"
+          image: "cinnabar:0.5.0"
           imagePullPolicy: IfNotPresent
           env:
           - name: CINNABAR_CONFIG

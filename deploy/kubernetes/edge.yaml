@@ -115,7 +115,7 @@ spec:
       initContainers:
         # Writes the configuration, and waits until the edge knows its cluster.
         - name: prepare
-          image: "cinnabar:0.4.0"
+          image: "cinnabar:0.5.0"
           imagePullPolicy: IfNotPresent
           env:
           - name: NODE
@@ -179,7 +179,7 @@ spec:
               chmod 0750 /run/cinnabar
       containers:
         - name: edge
-          image: "cinnabar:0.4.0"
+          image: "cinnabar:0.5.0"
           imagePullPolicy: IfNotPresent
           resources:
             requests:

@@ -19,7 +19,7 @@ spec:
       type: RuntimeDefault
   initContainers:
     - name: cinnabar
-      image: registry.example/cinnabar:0.4.0
+      image: registry.example/cinnabar:0.5.0
       command: [sh, -c, "cp -f /usr/lib/cinnabar/bundle/* /cinnabar"]
       volumeMounts:
         - {name: cinnabar, mountPath: /cinnabar}

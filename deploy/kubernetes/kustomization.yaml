@@ -9,4 +9,4 @@ images:
   - name: cinnabar
     newName: registry.example/cinnabar
     # Use a unique tag for each build. Each machine pulls a tag only once, so that its edge can start during a registry outage.
-    newTag: 0.4.0
+    newTag: 0.5.0

@@ -33,7 +33,7 @@ spec:
       type: RuntimeDefault
   initContainers:
     - name: cinnabar
-      image: registry.example/cinnabar:0.4.0
+      image: registry.example/cinnabar:0.5.0
       args: [render, /config/render.toml, --watch]
       restartPolicy: Always
       # Test for the last file in render.toml.

@@ -57,7 +57,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: render
-          image: registry.example/cinnabar:0.4.0
+          image: registry.example/cinnabar:0.5.0
           args: [render, /config/render.toml, --watch]
           resources:
             requests: {cpu: 10m, memory: 32Mi}

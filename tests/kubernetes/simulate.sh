@@ -20,9 +20,9 @@ isolate() {
     checkout=$PWD
     work=$2
     cd "$work" || exit
-    install -D "$CINNABAR_BINARY" images/0.4.0/cinnabar
+    install -D "$CINNABAR_BINARY" images/0.5.0/cinnabar
     unset "${!CINNABAR_@}" {http,https,all,no}_proxy {HTTP,HTTPS,ALL,NO}_PROXY
-    export HOME=$work PATH=$work/images/0.4.0:$PATH CINNABAR_CONFIG=$work/contexts.toml
+    export HOME=$work PATH=$work/images/0.5.0:$PATH CINNABAR_CONFIG=$work/contexts.toml
 
     echo 127.0.0.1 localhost >hosts
     mount --bind hosts /etc/hosts
