@@ -17,6 +17,7 @@
 
 use std::cell::RefCell;
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use types::{CURLY_QUOTES, describe_invisible, is_visible};
 use zeroize::Zeroizing;
 
@@ -164,6 +165,10 @@ fn explain_stray_line(line: &str, form: FileForm) -> String {
         _ if line.starts_with("-----BEGIN") => {
             "Store a key or certificate separately: `cinnabar secret create STORE/NAME --file FILE`"
         }
+        _ if is_base64_value(line.trim_end()) => {
+            "This looks like Base64. Give the value a name, and put a value that spans several lines in quotes. For an \
+             empty variable, write NAME=\"\""
+        }
         _ if line.split_once(':').is_some_and(|(name, _)| types::SecretName::new(name).is_ok()) => {
             "Write `=` instead of `:`"
         }
@@ -191,6 +196,7 @@ fn take_name(rest: &mut Cursor<'_>, after_stray: bool) -> Option<String> {
     if name.is_empty()
         || !is_name(name) && (!is_namelike || is_base64)
         || after_stray && ends_like_base64(line.trim_end())
+        || is_base64_value(line.trim_end())
     {
         return None;
     }
@@ -217,6 +223,15 @@ fn ends_like_base64(line: &str) -> bool {
     matches!(padding, 1 | 2)
         && line.len().is_multiple_of(4)
         && digits.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/".contains(&byte))
+}
+
+/// Returns whether the line is padded Base64 that looks random. As NAME=VALUE, it would put a secret into a name, and
+/// names are not encrypted.
+fn is_base64_value(line: &str) -> bool {
+    let has = |is_of_kind: fn(&u8) -> bool| line.as_bytes().iter().any(is_of_kind);
+    let looks_random =
+        has(u8::is_ascii_lowercase) && has(u8::is_ascii_uppercase) && (has(u8::is_ascii_digit) || line.ends_with("=="));
+    looks_random && ends_like_base64(line) && STANDARD.decode(line).is_ok()
 }
 
 /// Reads a secret's value, and leaves the cursor on its last line.
@@ -610,6 +625,8 @@ mod tests {
             ("A=''", &[("A", "")]),
             ("A=it's", &[("A", "it's")]),
             ("export=1", &[("export", "1")]),
+            ("CorsOrigins=\nS3BucketKey=\nS3REGIO=", &[("CorsOrigins", ""), ("S3BucketKey", ""), ("S3REGIO", "")]),
+            ("s3BucketIds=\"\"", &[("s3BucketIds", "")]),
         ] {
             assert_eq!(read(text, FileForm::Env), pairs(wanted), "{text}");
         }
@@ -643,6 +660,9 @@ mod tests {
             ("A=-----BEGIN KEY-----\nabc=\n-----END KEY-----\nB=2", 1, "in quotes"),
             ("justaword", 1, "in quotes"),
             ("A=1\nTUlJ/+\nabc=\nde/f==\nB=2", 2, "and the 2 after it"),
+            ("A=1\nc2l4dGVlbiBieXRlcyAxNg==\nB=2", 2, "looks like Base64"),
+            ("A=c2VjcmV0IHRoYXQgaGFzIDMy\nIGJ5dGVzIGluIGFsbCE=", 2, "looks like Base64"),
+            ("c2hvcnQ=", 1, "looks like Base64"),
             ("```\nA=1", 1, "fence"),
             ("[default]\nA=1", 1, "section"),
             ("A: 1", 1, "instead of `:`"),
