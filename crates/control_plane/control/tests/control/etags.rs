@@ -110,6 +110,26 @@ async fn promoting_a_named_version_never_promotes_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rest_rejects_an_outdated_secret_that_is_sent_back() {
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    let client = node.operator();
+    with_store(&client).await;
+    client.write_secrets(create(vec![item("K", "1")])).await.unwrap();
+    let rest = Rest::operator(&fixture, &node);
+    let path = format!("/accounts/{ACCOUNT}/secrets_store/stores/default/secrets/K");
+
+    let outdated = rest.get(&path).await.result().clone();
+    let mut current = rest.patch(&path, &json!({"scopes": []})).await.result().clone();
+    assert_eq!(rest.patch(&path, &outdated).await.status, 412);
+    assert_eq!(rest.get(&path).await.result()["scopes"], json!([]));
+
+    current["comment"] = json!("edited");
+    assert_eq!(rest.patch(&path, &current).await.result()["comment"], "edited");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rest_obeys_if_match_and_rejects_a_patch_without_known_fields() {
     let fixture = Fixture::new();
     let node = fixture.start().await;

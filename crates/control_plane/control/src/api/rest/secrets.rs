@@ -90,6 +90,8 @@ pub(super) struct Edits {
     #[serde(default, deserialize_with = "cleared")]
     #[schema(max_length = 1024, pattern = "^[^\\u0000-\\u0008\\u000b\\u000c\\u000e-\\u001f\\u007f-\\u009f]*$")]
     pub(super) comment: Option<String>,
+    /// The same condition as `If-Match`, which takes precedence. Not in Cloudflare's API.
+    etag: Option<String>,
     /// Immutable. If sent, it must match the current name.
     name: Option<String>,
     /// Immutable. If sent, it must match the current store id.
@@ -265,8 +267,20 @@ pub(super) async fn show(request: RestRequest) -> Result<RestResponse<Secret>, F
     responses((status = 200, body = Envelope<Secret>)),
 )]
 pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
-    let Edits { value, expect_version, now, leave_outdated, expires, rotate_every_ms, scopes, comment, name, store_id } =
-        body::secret_json(&request.body)?;
+    let Edits {
+        value,
+        expect_version,
+        now,
+        leave_outdated,
+        expires,
+        rotate_every_ms,
+        scopes,
+        comment,
+        etag,
+        name,
+        store_id,
+    } = body::secret_json(&request.body)?;
+    request.default_to_etag(etag);
     let etag = request.take_etag(write::EDIT).await?;
     reject_moves(&request, name, store_id).await?;
 
