@@ -129,7 +129,16 @@ async fn new_ways_to_read_wait_and_withdrawals_do_not() {
 
     ana.expect(4, "", &format!("consumer token roll shop {} --expires-in 9d", token["token_id"].as_str().unwrap()))
         .await;
-    let rolled = cluster.json(&format!("consumer token roll shop {}", token["token_id"].as_str().unwrap())).await;
+
+    // Whoever rolls a token sees the new one, so only the person who has seen the old one needs no approval.
+    let roll = |token: &serde_json::Value| format!("consumer token roll shop {}", token["token_id"].as_str().unwrap());
+    ben.expect(4, "", &roll(&token)).await;
+    cluster.expect(4, "", &roll(&token)).await;
+    let token = ana.run(&format!("--format json {}", roll(&token))).await.json();
+    let id = propose(ben, "", &roll(&token)).await;
+    ana.ok(&format!("proposal approve {id} --yes")).await;
+    let rolled = ben.run(&format!("--format json {}", roll(&token))).await.json();
+    ana.expect(4, "", &roll(&rolled)).await;
     cluster.ok(&format!("consumer token revoke shop {}", rolled["token_id"].as_str().unwrap())).await;
     cluster.ok(&format!("role revoke dev reporter@{}/shop", cluster.account)).await;
 

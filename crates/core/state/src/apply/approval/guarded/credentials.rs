@@ -5,7 +5,7 @@ use types::{ConsumerRef, IssuerName, NodeId, UnixMillis, to_millis};
 
 use super::{Inspection, Kind};
 use crate::{
-    Keyspace, MemberRef, Prefix, RuleRef, TypedKey,
+    AccessItem, Keyspace, MemberRef, Prefix, RuleRef, TypedKey,
     apply::{
         Halt, View,
         access::lifetimes::outlives,
@@ -59,6 +59,19 @@ impl Inspection<'_, '_> {
             && left.is_none_or(|expires| !outlives(expires, Some(now.plus(ROLL_GRACE_UNAPPROVED_MAX))))
     }
 
+    /// Whether the caller has created or last rolled the token. Only then does its replacement show the caller nothing new.
+    /// A name would not prove that, because an administrator can issue or roll another token of that name.
+    fn has_seen(&self, item: &AccessItem, created: UnixMillis) -> Result<bool, Halt> {
+        let state = self.before.state;
+        let caller = state.actor(self.caller)?;
+        let Some(creator) = state.ownership(item)?.creators.into_iter().next() else { return Ok(false) };
+
+        Ok(match creator.subject {
+            Some(subject) => caller.subject == Some(subject),
+            None => creator.token == caller.token && self.caller.token.created <= created,
+        })
+    }
+
     pub(super) fn check_consumer_token(&mut self, hash: [u8; 32]) -> Result<(), Halt> {
         let Some(new) = self.after.read(key::ConsumerToken { hash })? else { return Ok(()) };
         if self.before.has(key::ConsumerToken { hash }) {
@@ -73,6 +86,7 @@ impl Inspection<'_, '_> {
                     self.after.read(at)?.map(|token| token.expires),
                     new.expires,
                 )
+                && self.has_seen(&AccessItem::ConsumerToken(old.consumer, old.token_id), old.created)?
             {
                 return Ok(());
             }
@@ -175,11 +189,10 @@ impl Inspection<'_, '_> {
                 && self.before.state.first_token(hash)? == line
             {
                 let after = self.after.read(key::OperatorToken { hash })?.map(|token| token.expires);
-                return Ok(self.is_replaced(
-                    OldToken { token: old.token_id, created: old.created, expires: old.expires },
-                    after,
-                    new_expires,
-                ));
+                let old = OldToken { token: old.token_id, created: old.created, expires: old.expires };
+                let is_known = old.token == self.caller.token.token_id
+                    || self.has_seen(&AccessItem::OperatorToken(old.token), old.created)?;
+                return Ok(is_known && self.is_replaced(old, after, new_expires));
             }
         }
         Ok(false)
