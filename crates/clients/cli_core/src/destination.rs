@@ -62,7 +62,7 @@ impl Destination {
             (Ok(_), Some(false)) => {
                 return reject("is not a regular file: choose another file, or write to it with --force");
             }
-            (Ok(_), None) => return reject("already exists: specify a new file, or - for stdout"),
+            (Ok(_), None) => return reject("already exists: specify a new file"),
         };
 
         Ok(Self { path: path.to_owned(), kind })

@@ -28,7 +28,11 @@ fn list_addresses() -> Vec<String> {
 
 pub(crate) fn read(timeout: Duration) -> Result<Context, Failure> {
     let source = if variable(TOKEN_FILE_VARIABLE).is_some() { TOKEN_FILE_VARIABLE } else { TOKEN_VARIABLE };
-    let missing = |name: &str| Failure::usage(format!("{source} is set, so set {name} too, or name a context with -c"));
+    let missing = |name: &str| {
+        Failure::usage(format!(
+            "{source} is set, so set {name} too. To act with a context's token instead, unset {source}"
+        ))
+    };
     let mut addresses = list_addresses().into_iter();
     let control = addresses.next().ok_or_else(|| missing(CONTROL_VARIABLE))?;
     let ca_file = variable(CA_FILE_VARIABLE).ok_or_else(|| missing(CA_FILE_VARIABLE))?;

@@ -197,7 +197,11 @@ async fn check_login(dev: &Dev, cli: &Cli) {
 
     let mut with_newline = token.as_bytes().to_vec();
     with_newline.push(b'\n');
-    let run = cli.pipe(&with_newline, &["login"]).await;
+    let unconfirmed = cli.pipe(&with_newline, &["login"]).await;
+    assert!(unconfirmed.code == 2 && unconfirmed.stderr.contains("its only copy"), "{unconfirmed:?}");
+    assert_eq!(fs::read_to_string(dev.path("contexts.toml")).unwrap(), before);
+
+    let run = cli.pipe(&with_newline, &["login", "--yes"]).await;
     assert!(run.code == 0 && run.stdout.contains("reporter") && !format!("{run:?}").contains(token), "{run:?}");
     assert_eq!(cli.ok(&["whoami", "--format", "json"]).await.json()["name"], "ci");
     cli.expect(4, &["store", "create", "mine"]).await;

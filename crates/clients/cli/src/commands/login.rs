@@ -34,6 +34,9 @@ pub(super) async fn run(session: &Session, arguments: LoginArgs) -> Result<(), F
 
     let token = Token::new(text.clone()).map_err(|error| Failure::usage(error.to_string()))?;
     let reply = session.control_as(Some(token))?.who_am_i(v1::WhoAmIRequest {}).await?;
+    if !is_oidc && !administers_cluster(&reply) {
+        confirm_loss_of_administrator(session, &name, arguments.yes).await?;
+    }
 
     Contexts::change(&Contexts::path()?, |contexts| {
         let context = contexts.choose_mut(Some(&name))?;
@@ -102,24 +105,45 @@ pub(super) async fn log_out(session: &Session, user: Option<String>) -> Result<(
     Ok(())
 }
 
-/// Fails if the context's token is too long-lived to have come from a login. Such a token must not be overwritten,
-/// because it may be the only copy of the cluster's bootstrap token.
-async fn protect_long_lived_token(session: &Session, name: &str) -> Result<(), Failure> {
+/// Describes the context's token, if it is valid and too long-lived to have come from a login. It may be the only copy
+/// of the cluster's bootstrap token.
+async fn find_long_lived_token(session: &Session) -> Result<Option<v1::WhoAmIReply>, Failure> {
     // Creating a client fails if the context has no token.
-    let Ok(client) = session.control() else { return Ok(()) };
+    let Ok(client) = session.control() else { return Ok(None) };
 
     match client.who_am_i(v1::WhoAmIRequest {}).await {
         Ok(caller) if caller.expires_ms == 0 || caller.expires_ms > RealClock::wall_millis() + LOGIN_MS_MAX => {
-            let message = format!(
-                "context {name} has a long-lived token, which signing in would overwrite. Add a separate context \
-                 with `cinnabar context add NAME --control HOST:PORT --ca FILE --no-token`, then run `cinnabar -c \
-                 NAME login --oidc`"
-            );
-            Err(Failure::with_kind(ErrorKind::Precondition, message))
+            Ok(Some(caller))
         }
         Err(error) if !rejects_caller(error.kind()) => Err(error.into()),
-        _ => Ok(()),
+        _ => Ok(None),
     }
+}
+
+async fn protect_long_lived_token(session: &Session, name: &str) -> Result<(), Failure> {
+    if find_long_lived_token(session).await?.is_none() {
+        return Ok(());
+    }
+    let message = format!(
+        "context {name} has a long-lived token, which signing in would overwrite. Add a separate context with \
+         `cinnabar context add NAME --control HOST:PORT --ca FILE --no-token`, then run `cinnabar -c NAME login --oidc`"
+    );
+    Err(Failure::with_kind(ErrorKind::Precondition, message))
+}
+
+/// Only such a token can issue another like it.
+fn administers_cluster(caller: &v1::WhoAmIReply) -> bool {
+    let is_unlimited = |grant: &v1::TokenGrant| grant.role == "super-administrator" && grant.account.is_empty();
+    caller.permission == "edit" && caller.grants.iter().any(is_unlimited)
+}
+
+async fn confirm_loss_of_administrator(session: &Session, context: &str, yes: bool) -> Result<(), Failure> {
+    let Some(saved) = find_long_lived_token(session).await?.filter(administers_cluster) else { return Ok(()) };
+    let what = format!(
+        "this replaces the Super Administrator token {} in context {context}, which may be its only copy",
+        saved.name
+    );
+    session.prompt_to_continue(&what, yes)
 }
 
 /// Exchanges the identity of this CI job, or else of the user, for a cluster token.
