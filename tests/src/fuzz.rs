@@ -34,6 +34,7 @@ mod rest;
 mod sealed;
 mod settings;
 mod target;
+mod texts;
 mod vault;
 
 pub use corpus::{file as corpus_file, hex, load_corpus};
@@ -59,6 +60,7 @@ pub fn targets() -> Vec<&'static Target> {
         settings::TARGETS,
         connections::TARGETS,
         vault::TARGETS,
+        texts::TARGETS,
     ];
     all.into_iter().flatten().collect()
 }

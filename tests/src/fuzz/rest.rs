@@ -111,7 +111,7 @@ const WORDS: &[&str] = &[
 
 /// Input layout: the parser's index in `rest_forms` (1 byte), then the request part.
 fn part_seeds() -> Vec<Vec<u8>> {
-    let samples: [&[&str]; 10] = [
+    let samples: [&[&str]; 11] = [
         &[r#"{"name":"default"}"#, r#"[{"name":"two"}]"#],
         &[
             r#"[{"name":"KEY","value":"v","scopes":["workers"]}]"#,
@@ -143,8 +143,15 @@ fn part_seeds() -> Vec<Vec<u8>> {
             "x-auth-email: a@example\nx-auth-key: k",
         ],
         &["/client/v4//accounts/acme///secrets_store/stores?search=//", "https://localhost:7400/client/v4/user", "*"],
+        &[
+            r#"{"store":{"store":"shop"},"put":[{"name":"A","value":"v","etag":"\"1\""},{"name":"B","base64":"/wA="}]}"#,
+            r#"{"store":{"store":"shop"},"delete":[{"name":"A"}],"dry_run":true,"plan":{"soak_ms":"5000"}}"#,
+        ],
     ];
     assert_eq!(samples.len(), rest_forms().len(), "a part without a seed");
+
+    // The first JSON write indexes the descriptors, which must not be charged to an input.
+    drop(rest_forms().last().map(|form| (form.read)(b"{}")));
 
     let mut seeds = Vec::new();
     for (index, texts) in samples.iter().enumerate() {

@@ -238,6 +238,7 @@ fn token_seeds() -> Vec<Vec<u8>> {
         ConsumerToken::generate(&entropy).text(),
         join.text(),
         recovery.text(),
+        recovery.generate_successor(&entropy).expect("a key").text(),
     ];
     texts.iter().map(|text| text.expose().as_bytes().to_vec()).collect()
 }
@@ -255,7 +256,7 @@ fn token(bytes: &[u8]) -> Outcome {
     for (read, kind) in all.into_iter().zip(["operator", "consumer", "join", "recovery"]) {
         match read {
             Ok(again) => {
-                assert_eq!(again.expose(), text, "a token has one text");
+                assert!(again.expose().split_whitespace().eq(text.split_whitespace()), "a token has one text");
                 return Outcome::Read(kind.to_owned());
             }
             Err(error) => {

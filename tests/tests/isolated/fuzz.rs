@@ -110,12 +110,13 @@ targets! {
     command change_set record key audit_entry statement state sealed_value
     key_wrap envelope opened_value node_public_key key_file token_text
     segment_log snapshot_file table_pages chain_points
-    raft_stored raft_sent feed_stored backup backup_content
+    raft_stored raft_sent feed_stored backup backup_content backup_log
     requests replies frames feed_sent snapshot_chunk
     rest_parts rest_request
     spiffe_name certificate certificate_request joining_files issuer_text
     control_toml edge_toml contexts_toml access_toml import_file audit_export
     vault_request vault_response http2_authority plain_get
+    command_line lookup_url connection_string import_forms template_value
 }
 
 #[test]

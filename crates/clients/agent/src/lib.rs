@@ -30,7 +30,7 @@ use cli_core::{AppExport, ExecArgs, Failure, Global, LookupArgs, RenderArgs, Ses
 use futures::future::LocalBoxFuture;
 
 pub use inspect::{LastChange, read_exported, read_last_change};
-pub use render::plan::Plan as RenderConfig;
+pub use render::{plan::Plan as RenderConfig, template::fill_template};
 pub use supervise::read_command_line;
 
 /// Starts a command with secrets in its environment.

@@ -24,7 +24,7 @@ mod secret_target;
 mod sets;
 mod setup;
 mod suspects;
-mod template;
+pub(crate) mod template;
 
 use std::{cell::Cell, time::Duration};
 

@@ -1,8 +1,9 @@
-//! Gives the fuzzer the two private parsers that read a connection before its client is authenticated.
+//! Gives the fuzzer the private parsers that read a connection or a URL.
 
 use httparse::EMPTY_HEADER;
 use tokio::io::AsyncRead;
 
+pub use crate::service::describe_url;
 use crate::{
     http2::AnyAuthority,
     service::{HEADERS_MAX, PlainGet},

@@ -58,7 +58,7 @@ use self::{
 };
 pub use self::{
     credential::Credential,
-    http::{build_error_response, encode_error},
+    http::{build_error_response, describe_url, encode_error},
 };
 pub(crate) use self::{
     frames::FrameLimits,

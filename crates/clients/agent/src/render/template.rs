@@ -111,6 +111,16 @@ pub(super) fn fill(
     }
 }
 
+/// Renders a template for the fuzzer. The secret `A` has this value.
+pub fn fill_template(source: &str, value: &str) -> Result<String, String> {
+    let secret = TemplateSecret { name: "A".to_owned(), previous: false };
+    let values = Values::from([(secret, Ok(value.as_bytes().to_vec().into()))]);
+    match fill(Path::new("template"), source, &Arc::new(values), &mut BTreeSet::new()) {
+        Ok(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
+        Err(ContentError::Template(failure) | ContentError::Value(failure)) => Err(failure.to_string()),
+    }
+}
+
 /// Builds the error for a secret that cannot be read. `failure` contains the secret's name, so it is shown only if that
 /// name is written literally in the template. A computed name could reveal a secret value, as in
 /// `secret(secret("DB"))`.

@@ -117,6 +117,13 @@ async fn run(core: &Arc<Core>, rpc: JsonRpc, call: Call, request: Request) -> Re
     encode_reply(&method, &[&reply[..], &warnings].concat()).ok_or_else(|| broken("a reply has no JSON form"))
 }
 
+/// Parses the body of `/v1/write` for the fuzzer.
+pub(super) fn parse_write(json: &[u8]) -> Result<v1::WriteSecretsRequest, ApiError> {
+    let method =
+        JsonRpc::of::<v1::WriteSecretsRequest>().describe().ok_or_else(|| broken("an RPC has no descriptor"))?;
+    parse_request(&method, json)?.transcode_to().map_err(|_| broken("a converted request is invalid"))
+}
+
 fn parse_request(method: &MethodDescriptor, json: &[u8]) -> Result<DynamicMessage, ApiError> {
     // Editors on Windows begin a file with a byte order mark.
     let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);

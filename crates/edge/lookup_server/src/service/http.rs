@@ -367,6 +367,16 @@ pub(super) fn parse_path(path: &str) -> Result<UrlTarget, HttpError> {
     Ok(UrlTarget { account, consumer, wanted: Some(wanted), ..UrlTarget::default() })
 }
 
+/// Parses a URL for the fuzzer.
+pub fn describe_url(path: &str, query: &str) -> Result<String, String> {
+    let explain = |error| if let HttpError::Request(error) = error { error.message } else { String::new() };
+    let mut target = parse_path(path).map_err(explain)?;
+    parse_query(&mut target, query).map_err(explain)?;
+
+    let has_tag = target.using.as_deref().and_then(lookup::VariablesTag::parse).is_some();
+    Ok(format!("{} {} {has_tag}", target.wants_variables, target.wanted.is_some()))
+}
+
 fn parse_query(target: &mut UrlTarget, query: &str) -> Result<(), HttpError> {
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         let duration = || {

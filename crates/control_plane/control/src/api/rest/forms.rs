@@ -49,6 +49,7 @@ const FORMS: &[Form] = &[
     Form { name: "a query", read: |bytes| query(bytes).map_err(into_message) },
     Form { name: "headers", read: |bytes| headers(bytes).map_err(into_message) },
     Form { name: "an address", read: address },
+    Form { name: "a write as JSON", read: |bytes| json_write(bytes).map_err(into_message) },
 ];
 
 pub const fn forms() -> &'static [Form] {
@@ -65,6 +66,11 @@ fn to_json(response: impl Serialize) -> Value {
 
 fn read(said: String, again: &Value) -> Read {
     Read { said, again: Some(again.to_string().into_bytes()) }
+}
+
+fn json_write(bytes: &[u8]) -> Result<Read, ApiError> {
+    let write = crate::api::json::parse_write(bytes)?;
+    Ok(Read { said: format!("{} puts and {} deletions", write.put.len(), write.delete.len()), again: None })
 }
 
 fn store(bytes: &[u8]) -> Result<Read, ApiError> {
