@@ -34,7 +34,7 @@ pub(super) const TARGETS: &[Target] = &[
 const COMMAND_LINES: &[&str] = &[
     "secret set shop/DB --propose=why --stages zone=a,50% --soak 5m",
     "exec shop --only DB --stop-signal INT --stop-timeout 20s -- printenv DB",
-    "role grant ana admin@acme/project:shop --for 4h",
+    "role grant ana admin@acme/project=shop --for 4h",
     "environment protect prod --approver ana,ben",
     "gateway run --config gateway.toml",
 ];
