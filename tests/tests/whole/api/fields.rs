@@ -136,7 +136,7 @@ async fn field_writer_cannot_test_guesses() {
     let fleet = &cluster.fleet;
     run(fleet, 0, r#"{"password":"old"}"#, "secret create default/DB --json-object").await;
     let token = cluster.token("writer", &[format!("admin@{}/default", Fleet::ACCOUNT)]).await;
-    fleet.cli.pipe(token.as_bytes(), &["login", "--token-stdin"]).await;
+    fleet.cli.pipe(token.as_bytes(), &["login", "--token-stdin", "--yes"]).await;
     assert!(run(fleet, 0, "", "whoami").await.stdout.contains("writer"));
 
     // Every write gets a new version, until the writer repeats a whole value of its own.
