@@ -55,6 +55,7 @@ pub(super) fn history() -> &'static History {
             &include_bytes!("../../../crates/core/state/tests/fixtures/level-8-workers.log")[..],
             &include_bytes!("../../../crates/core/state/tests/fixtures/level-10-rotator.log")[..],
             &include_bytes!("../../../crates/core/state/tests/fixtures/level-11-cluster.log")[..],
+            &include_bytes!("../../../crates/core/state/tests/fixtures/level-12-cluster.log")[..],
         ] {
             history.replay(log, &mut seen);
         }

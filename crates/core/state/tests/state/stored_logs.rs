@@ -10,16 +10,18 @@
 //! | `level-9-*` | each command and modifier that is new at level 9; `level-9-upgrade` upgrades during a rollout |
 //! | `level-10-*` | each command that is new at level 10; `level-10-apps` upgrades from level 9 |
 //! | `level-11-cluster` | a real cluster that rises from level 10, with each command that is new at level 11 |
+//! | `level-12-cluster` | the same for level 12, with approved proposals and a new recovery key; `ResumeAccess` is appended |
 //!
 //! Never regenerate the files of a released level. For a new level, add another log: [`encode`] the commands of a
-//! cluster that rises to this level. With `CINNABAR_REGENERATE=1`, the test writes the results of a log that has none.
+//! cluster that rises to this level. Put a tick in place of each other Raft entry, because jobs are named by their log
+//! index. With `CINNABAR_REGENERATE=1`, the test writes the results of a log that has none.
 
 use std::{fmt::Write as _, path::Path};
 
 use state::{Command, CommandKind, State};
 use types::{FeatureLevel, Hash, LogIndex};
 
-const LAST_RELEASED: FeatureLevel = FeatureLevel::new(11);
+const LAST_RELEASED: FeatureLevel = FeatureLevel::new(12);
 
 fn encode(log: &[Command]) -> Vec<u8> {
     let mut bytes = Vec::new();
