@@ -134,20 +134,24 @@ pub(super) fn select_expired(files: &[LogFile]) -> Vec<LogFile> {
     expired
 }
 
+/// Returns how far the log leads from `backup` without a gap.
+pub(super) fn find_reach(files: &[LogFile], backup: &BackupFile) -> LogIndex {
+    let mut own = Vec::from_iter(files.iter().filter(|file| file.generation == backup.name.position.generation));
+    own.sort_by_key(|file| file.after);
+    own.iter()
+        .fold(backup.applied, |reached, file| if file.after <= reached { reached.max(file.last) } else { reached })
+}
+
 /// Whether the log has a gap after `backup`, or would soon lose the files that continue it. `files` is oldest first.
 pub(super) fn needs_backup(files: &[LogFile], backup: &BackupFile, state: &State) -> bool {
-    let continues = |file: &&LogFile| {
+    let continues = |file: &LogFile| {
         file.generation == state.generation() && file.last > backup.applied && file.last <= state.applied_index()
     };
-    let mut later: Vec<_> = files.iter().filter(continues).collect();
-    let Some(end) = later.last().copied() else { return false };
-    later.sort_by_key(|file| file.after);
+    let later = Vec::from_iter(files.iter().copied().filter(continues));
+    let Some(end) = later.last() else { return false };
 
-    let reached = later
-        .iter()
-        .fold(backup.applied, |reached, file| if file.after <= reached { reached.max(file.last) } else { reached });
     let bytes: u64 = later.iter().map(|file| file.bytes).sum();
-    reached < end.last || bytes > BYTES_MAX / 2 || end.time.since(backup.time) > AGE_MAX / 2
+    find_reach(&later, backup) < end.last || bytes > BYTES_MAX / 2 || end.time.since(backup.time) > AGE_MAX / 2
 }
 
 pub(super) fn start_job(core: &Arc<Core>, config: &ControlConfig) {

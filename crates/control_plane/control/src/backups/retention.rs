@@ -3,10 +3,13 @@
 //! **Invariants**
 //! 1. A scheduled backup goes no later than when `keep` newer ones were saved.
 //! 2. Neither an outage nor a wrong clock deletes any of the [`RECENT`] newest ones.
-//! 3. Extra backups evict no scheduled one. Each stays until its history has a newer backup.
-//! 4. The newest backup, log file and audit file are never deleted for space.
+//! 3. Extra backups evict no scheduled one. Each stays at least until its history has a newer backup.
+//! 4. Within the retention, a backup stays while the log continues it and no older backup leads to it.
+//! 5. The newest backup, log file and audit file are never deleted for space.
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+
+use types::LogIndex;
 
 use super::directory::BackupFile;
 
@@ -59,6 +62,27 @@ pub(super) fn select_expired(all: &[BackupFile], newest: &BackupFile, every: Dur
     expired
 }
 
+/// Takes those out of `expired` from which a part of the log starts. `find_reach` says how far the log leads from a backup.
+pub(super) fn spare_starts_of_log(
+    all: &[BackupFile],
+    expired: &mut Vec<BackupFile>,
+    find_reach: impl Fn(&BackupFile) -> LogIndex,
+) {
+    // Whatever is older than the oldest remaining backup is beyond the retention.
+    let mut reached = None;
+    for file in all {
+        let generation = file.name.position.generation;
+        let reach = find_reach(file);
+        let starts_log = reach > file.applied && reached.is_some_and(|reached| reached < (generation, file.applied));
+        if starts_log {
+            expired.retain(|other| other != file);
+        }
+        if !expired.contains(file) {
+            reached = reached.max(Some((generation, reach)));
+        }
+    }
+}
+
 pub(super) struct SizedFile {
     pub(super) path: PathBuf,
     pub(super) bytes: u64,
@@ -79,7 +103,7 @@ pub(super) fn select_for_space<const N: usize>(mut kinds: [&[SizedFile]; N], mut
 
 #[cfg(test)]
 mod tests {
-    use types::{Generation, LogIndex, Position, Revision, UnixMillis};
+    use types::{Generation, Position, Revision, UnixMillis};
 
     use super::{super::directory::BackupName, *};
 
@@ -135,6 +159,25 @@ mod tests {
         let mut files = vec![backup(0, 1, false), backup(1000, 1, true)];
         save(&mut files, backup(2000, 2, false), 2);
         assert_eq!(files.len(), 3);
+    }
+
+    #[test]
+    fn backup_after_a_gap_stays_as_long_as_its_log() {
+        let all =
+            [backup(1, 1, true), backup(10, 1, false), backup(20, 1, true), backup(30, 1, true), backup(40, 1, false)];
+        let list_expired =
+            |log_begins: u64| {
+                let mut expired = select_expired(&all, &all[4], Duration::from_millis(1), 100);
+                let is_continued = |file: &BackupFile| file.applied.get() >= log_begins;
+                spare_starts_of_log(&all, &mut expired, |file| {
+                    if is_continued(file) { LogIndex::new(50) } else { file.applied }
+                });
+                Vec::from_iter(expired.iter().map(|file| file.applied.get()))
+            };
+
+        assert_eq!(list_expired(0), [30, 20, 1]);
+        assert_eq!(list_expired(15), [30, 1]);
+        assert_eq!(list_expired(35), [30, 20, 1]);
     }
 
     #[test]

@@ -25,7 +25,7 @@ use super::{
     audit_files::AuditCopy,
     directory::{BackupFile, BackupName, Directory, remove_file},
     draft_backup, note_saved,
-    retention::select_expired,
+    retention::{select_expired, spare_starts_of_log},
     space::Reserve,
 };
 use crate::{core::Core, keys::run_blocking};
@@ -215,7 +215,10 @@ impl Schedule {
         if let Some(newest) = find_newest(&files, state) {
             // Two voters that saved at the same moment must not delete each other's file.
             let furthest = files.iter().max_by_key(|file| file.progress());
-            for file in select_expired(&files, newest, self.every, self.keep) {
+            let log = self.directory.list_log_files();
+            let mut expired = select_expired(&files, newest, self.every, self.keep);
+            spare_starts_of_log(&files, &mut expired, |file| super::log::find_reach(&log, file));
+            for file in expired {
                 if Some(&file) != furthest {
                     remove_file(&self.directory.locate(file.name));
                 }
