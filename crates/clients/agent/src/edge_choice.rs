@@ -6,13 +6,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use cli_core::{
-    Context, Contexts, EdgeArgs, Failure, Session,
-    job_identity::GitHub,
-    system::{CONFIG_DIRECTORY, SHARED_DIRECTORY},
-    value,
+use cli_core::{Context, Contexts, EdgeArgs, Failure, Session, job_identity::GitHub, system::CONFIG_DIRECTORY, value};
+use runtime::{
+    config::{self, EdgeConfig},
+    text_variable, variable,
 };
-use runtime::{text_variable, variable};
 
 use crate::credential::{Credential, TOKEN_FILE_VARIABLE, TOKEN_VARIABLE};
 
@@ -72,16 +70,17 @@ fn is_on_this_machine(socket: &Path) -> bool {
 /// Whether this machine has an edge. During boot it may not have started yet, so its configuration counts too.
 fn has_local_edge() -> bool {
     Path::new(DEFAULT_SOCKET).with_file_name("").exists()
-        || is_configured(CONFIG_DIRECTORY.as_ref(), SHARED_DIRECTORY.as_ref())
+        || is_configured(&Path::new(CONFIG_DIRECTORY).join("edge.toml"))
 }
 
-/// The package installs its sample on every machine, so that does not count.
-fn is_configured(own: &Path, samples: &Path) -> bool {
-    let [own, sample] = [own, samples].map(|directory| directory.join("edge.toml"));
-    match (fs::read(&own), fs::read(sample)) {
-        (Ok(own), Ok(sample)) => own != sample,
-        _ => own.exists(),
-    }
+/// The package installs a sample on every machine, and an upgrade leaves the old one. A sample has the default node and
+/// cluster address, and admits no reader.
+fn is_configured(path: &Path) -> bool {
+    let parsed = fs::read_to_string(path).ok().and_then(|text| config::parse::<EdgeConfig>(path, &text).ok());
+    let Some(own) = parsed else { return path.exists() };
+
+    let sample = EdgeConfig::default();
+    own.node != sample.node || own.control != sample.control || !own.peer.is_empty() || !own.unit.is_empty()
 }
 
 /// Returns the selected context, if any. A systemd service has no HOME, and therefore no context file.
@@ -169,16 +168,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unchanged_sample_is_no_local_edge() {
-        let [own, samples] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let has_edge = || is_configured(own.path(), samples.path());
-        assert!(!has_edge());
+    fn sample_of_any_release_is_no_local_edge() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("edge.toml");
+        assert!(!is_configured(&path));
 
-        fs::write(own.path().join("edge.toml"), "sample").unwrap();
-        assert!(has_edge());
-        fs::write(samples.path().join("edge.toml"), "sample").unwrap();
-        assert!(!has_edge());
-        fs::write(own.path().join("edge.toml"), "edited").unwrap();
-        assert!(has_edge());
+        let has_edge = |text: &str| {
+            fs::write(&path, text).unwrap();
+            is_configured(&path)
+        };
+        for sample in
+            [include_str!("../../../../deploy/edge.toml"), include_str!("../../../../tests/released/ed8a08a/edge.toml")]
+        {
+            assert!(!has_edge(sample));
+            assert!(has_edge(&sample.replace("\"edge-1\"", "\"web-1\"")));
+            assert!(has_edge(&sample.replace("127.0.0.1:7400", "10.0.0.1:7400")));
+        }
+        assert!(has_edge("not a configuration"));
     }
 }
