@@ -39,6 +39,7 @@ const KEYS: u32 = 4;
 const READERS: u32 = 2;
 /// Total number of operations between two faults.
 const PHASE_OPERATIONS: usize = 60;
+const EXTRA_PHASES_MAX: usize = 10;
 const CREATE_ATTEMPTS_MAX: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The timeout for one request. It is longer than an election, and shorter than the injected partition.
@@ -84,13 +85,17 @@ impl Fixture {
 
     /// Allows `operations` more to start, and waits for them to finish. Each client may still have one that hangs.
     async fn run_phase(&self, operations: usize) {
-        let wanted = self.recorder.calls() + operations - CLIENTS as usize;
+        let before = self.recorder.calls();
         self.permits.add_permits(operations);
-        until("operations to finish", async || match self.recorder.calls() {
-            done if done >= wanted => Ok(()),
-            done => Err(format!("{done} of {wanted}")),
-        })
-        .await;
+
+        // Each operation has its own time limit, because all of them may run into `REQUEST_TIMEOUT`.
+        for wanted in before + 1..=before + operations - CLIENTS as usize {
+            until("an operation to finish", async || match self.recorder.calls() {
+                done if done >= wanted => Ok(()),
+                done => Err(format!("{done} of {wanted}")),
+            })
+            .await;
+        }
     }
 }
 
@@ -303,6 +308,14 @@ async fn record_history_under_faults(fleet: &mut Fleet) -> History {
     fleet.until_health(&leader, "/readyz", 200).await;
     fixture.run_phase(PHASE_OPERATIONS).await;
 
+    // On a slow machine, most operations may have timed out so far.
+    for _ in 0..EXTRA_PHASES_MAX {
+        if is_eventful(&fixture.recorder.history()) {
+            break;
+        }
+        fixture.run_phase(PHASE_OPERATIONS).await;
+    }
+
     fixture.permits.close();
     while let Some(result) = client_tasks.join_next().await {
         result.expect("no client panics");
@@ -332,6 +345,15 @@ async fn record_history_under_faults(fleet: &mut Fleet) -> History {
 
 fn count(history: &History, predicate: impl Fn(&Outcome) -> bool) -> usize {
     history.calls.iter().filter(|call| predicate(&call.outcome)).count()
+}
+
+/// Guards against a history that passes only because it is trivial.
+fn is_eventful(history: &History) -> bool {
+    count(history, |outcome| matches!(outcome, Outcome::Written { .. })) >= PHASE_OPERATIONS
+        && count(history, |outcome| matches!(outcome, Outcome::Seen(_))) >= PHASE_OPERATIONS / 2
+        && count(history, |outcome| *outcome == Outcome::Mismatch) > 0
+        && history.lookups.len() >= 100
+        && store_writer::is_eventful(history)
 }
 
 /// Falsifies one read to be a version too old. The true version was acknowledged before the read began.
@@ -419,10 +441,7 @@ async fn history_is_linearizable_under_leader_kill_and_partition() {
     let verdict = history.verify();
     assert_eq!(verdict, Ok(()), "{}", verdict.as_ref().map_or_else(Violation::to_string, |()| String::new()));
 
-    // Guard against a history that passes only because it is trivial.
-    assert!(written >= PHASE_OPERATIONS && seen >= PHASE_OPERATIONS / 2 && mismatches > 0, "too little happened");
-    assert!(history.lookups.len() >= 100, "too few lookups");
-    store_writer::assert_eventful(&history);
+    assert!(is_eventful(&history), "too little happened");
 
     // The checker must reject falsified versions of the same history.
     let stale = with_a_stale_read(&history);

@@ -119,8 +119,7 @@ impl StoreWriter {
     }
 }
 
-/// Guards against a history that passes only because it is trivial.
-pub(super) fn assert_eventful(history: &linear::History) {
+pub(super) fn is_eventful(history: &linear::History) -> bool {
     let mut creations = 0;
     let mut etags_passed = 0;
     let mut etags_rejected = 0;
@@ -137,8 +136,5 @@ pub(super) fn assert_eventful(history: &linear::History) {
         }
     }
 
-    assert!(
-        creations > NAMES && etags_passed > 0 && etags_rejected > 0,
-        "too little happened: {creations} creations, {etags_passed} etags passed, {etags_rejected} rejected"
-    );
+    creations > NAMES && etags_passed > 0 && etags_rejected > 0
 }
