@@ -4,7 +4,7 @@
 //! **Concurrency**: Only [`State::apply`] changes records. A clone is cheap, because it shares all records with the
 //! original.
 
-mod approval;
+pub(crate) mod approval;
 mod apps;
 mod counted;
 mod deleted;

@@ -36,6 +36,7 @@ use crate::{
         EnvironmentRef, Party, ProposalId, ProposalPlan, ProposalRecord, ProposalState, ProtectionRecord, RuleResult,
         TokenTermsRecord,
     },
+    state::approval::EarlierCaller,
     target::{Secrets, Target},
 };
 
@@ -198,12 +199,11 @@ fn find_allowance(
     let Some(lifetime_ms) = find_token_lifetime(findings) else { return Ok(None) };
     let shortest = lifetime_ms.saturating_sub(types::to_millis(LIFETIME_TOLERANCE));
     let base = hash_findings(findings);
-    let party = view.state.find_party(operator)?;
 
     for (id, proposal) in view.state.list_proposals()? {
         if proposal.state_at(view.time) == ProposalState::Approved
-            && proposal.proposer == party
             && proposal.plan.base == base
+            && is_proposer(view, operator, &proposal)?
             && proposal.plan.token_lifetime_ms >= Some(shortest)
             && view.state.list_unsigned(&proposal)?.is_empty()
         {
@@ -211,6 +211,17 @@ fn find_allowance(
         }
     }
     Ok(None)
+}
+
+fn is_proposer(view: &View<'_>, operator: &Operator, proposal: &ProposalRecord) -> Result<bool, Halt> {
+    let party = Some(proposal.proposer.clone());
+    let proposer = EarlierCaller { party, token: proposal.token.token_id, time: proposal.token.created };
+    for environment in &proposal.plan.environments {
+        if !view.state.is_same_caller(operator, &proposer, environment)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 fn find_token_lifetime(findings: &[Finding]) -> Option<u64> {

@@ -2,12 +2,22 @@
 
 use std::collections::BTreeMap;
 
+use types::{AccountId, StoreId, TokenId, UnixMillis};
+
 use super::{Operator, State};
 use crate::{
-    Keyspace, Prefix, RecordError,
+    Keyspace, Prefix, Principal, RecordError,
     key::{self, RecordKey as _},
     record::{EnvironmentRef, Party, ProposalId, ProposalRecord, ProtectionRecord, SsoUserRecord},
 };
+
+/// Somebody who has proposed or created a token.
+pub(crate) struct EarlierCaller {
+    pub(crate) party: Option<Party>,
+    pub(crate) token: TokenId,
+    /// A time at which that token existed. A roll can put another token under its id.
+    pub(crate) time: UnixMillis,
+}
 
 fn make_key(environment: &EnvironmentRef) -> key::Protection {
     key::Protection { account: environment.account, name: environment.name.clone() }
@@ -74,7 +84,7 @@ impl State {
     }
 
     /// The party of one token and its replacements.
-    pub fn find_token_line(&self, token: types::TokenId) -> Result<Option<Party>, RecordError> {
+    pub fn find_token_line(&self, token: TokenId) -> Result<Option<Party>, RecordError> {
         let hash = self.read_control(key::OperatorTokenId { token })?;
         hash.map(|hash| self.first_token(hash).map(Party::Token)).transpose()
     }
@@ -82,6 +92,45 @@ impl State {
     /// Finds the holder of a valid credential.
     pub fn find_party(&self, operator: &Operator) -> Result<Party, RecordError> {
         Ok(self.list_parties(operator)?.into_iter().next().unwrap_or(Party::Token([0; 32])))
+    }
+
+    /// Whether `operator` is certainly the earlier caller. A name proves that only if the environment's protection guards
+    /// it. One administrator could issue the credentials of any other party, or change its issuer or rule.
+    pub(crate) fn is_same_caller(
+        &self,
+        operator: &Operator,
+        earlier: &EarlierCaller,
+        environment: &EnvironmentRef,
+    ) -> Result<bool, RecordError> {
+        if operator.token.token_id == earlier.token && operator.token.created <= earlier.time {
+            return Ok(true);
+        }
+
+        let party = self.find_party(operator)?;
+        let guards = |named: &Party| match (named, &party) {
+            (Party::Person(named), Party::Person(own)) => named.issuer == own.issuer,
+            _ => *named == party,
+        };
+        let protection = self.protection(environment)?.unwrap_or_default();
+        Ok(earlier.party.as_ref() == Some(&party) && protection.each_party().any(guards))
+    }
+
+    /// Whether a protection keeps this caller from giving itself access to the values of a store.
+    pub fn needs_approval_to_read(
+        &self,
+        account: AccountId,
+        store: StoreId,
+        caller: Principal,
+        now: UnixMillis,
+    ) -> Result<bool, RecordError> {
+        let Some(name) = self.place_of_store(store)?.environment else {
+            return Ok(false);
+        };
+        let Some(protection) = self.protection(&EnvironmentRef { account, name })? else { return Ok(false) };
+        let (Principal::Operator { token } | Principal::Proposer { token }) = caller else { return Ok(true) };
+        let Some(operator) = self.operator_at(token, now)? else { return Ok(true) };
+
+        Ok(!self.list_parties(&operator)?.iter().any(|party| protection.pipelines.contains_key(party)))
     }
 
     pub fn is_approver_of(&self, party: &Party, proposal: &ProposalRecord) -> Result<bool, RecordError> {

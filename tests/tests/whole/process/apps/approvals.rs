@@ -195,6 +195,36 @@ async fn one_proposal_brings_back_all_that_was_lost() {
     assert_contains(&cluster.pipe("", "doctor").await.stdout, &["ben can no longer approve for prod"]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn approved_token_goes_only_to_the_credential_that_asked() {
+    let team = Team::start(1).await;
+    let cluster = &team.cluster;
+    let joe = cluster.add_person("joe", &["deployer"]).await;
+    let create = "consumer token create shop";
+    let id = propose(&joe, "", create).await;
+    for approver in [&team.ana, &team.ben] {
+        approver.ok(&format!("proposal approve {id} --yes")).await;
+    }
+
+    // An administrator can issue tokens in the name of anybody who is not listed.
+    let second = cluster.json("token create --member joe").await;
+    cluster.connect("namesake", second["token"].as_str().unwrap()).await.expect(4, "", create).await;
+    joe.ok(create).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deployer_cannot_test_guesses_of_a_protected_value() {
+    let Team { ana, .. } = &Team::start(1).await;
+    for guess in ["DB=db-first", "DB=wrong"] {
+        let plan = ana.expect(0, guess, "secret import shop - --update --dry-run --propose").await;
+        assert_contains(&plan, &["rewrit"]);
+    }
+    assert_contains(
+        &ana.expect(0, "FLAG=flag-staged", "secret import stage - --update --dry-run").await,
+        &["unchanged"],
+    );
+}
+
 /// Logs in with an issuer's JWT.
 pub(super) async fn log_in(cluster: &AppCluster, signer: &Signer, name: &str, claims: serde_json::Value) -> Person {
     let person = cluster.connect(name, "").await;
@@ -230,6 +260,8 @@ async fn listed_pipeline_and_rotator_do_not_wait() {
     listed.expect(0, "db-piped", "secret set shop/DB --wait").await;
     assert_eq!(team.read("DB").await, "db-piped\n");
     assert_contains(&listed.expect(4, "", "environment protect prod --off").await, &["second person"]);
+    let widened = cluster.fleet.cli.try_run(&["role", "grant", "ci", "auditor"]).await;
+    assert!(widened.code == 4 && widened.stderr.contains("second person"), "{widened:?}");
 
     let id = propose(ana, "", "rotator enable shop/DB --every 30d --overlap 90m").await;
     assert_contains(&approve(id).await, &["every 30 days, with an overlap of 90 min"]);

@@ -54,6 +54,12 @@ impl<'a> Comparer<'a> {
             && (caller.may(CommandKind::CreateConsumerToken.right(), GrantScope::Account(record.account))
                 || self.may_read_through_own_app(record.store))
             && (has_scope || caller.may(Right::ManageSecrets, store))
+            && !self.needs_approval_to_read(record)
+    }
+
+    fn needs_approval_to_read(&self, record: &SecretRecord) -> bool {
+        let now = keys::now(self.core, self.state);
+        self.state.needs_approval_to_read(record.account, record.store, self.caller.principal(), now).unwrap_or(true)
     }
 
     /// Whether the store belongs to an app whose tokens the caller may create.

@@ -17,6 +17,7 @@ use crate::{
     key::{self, RecordKey as _},
     limits::ROLL_GRACE_UNAPPROVED_MAX,
     record::{DomainSet, NodeRole, Party, RuleResult, claim_display_name},
+    state::approval::EarlierCaller,
 };
 
 #[derive(Clone, Copy)]
@@ -35,9 +36,16 @@ impl Inspection<'_, '_> {
         }
     }
 
-    fn add_grant(&mut self, environments: Environments, object: &str, action: &str, expires: Option<UnixMillis>) {
+    fn add_grant(
+        &mut self,
+        environments: Environments,
+        kind: Kind,
+        object: &str,
+        action: &str,
+        expires: Option<UnixMillis>,
+    ) {
         let lifetime_ms = self.measure_lifetime(expires);
-        for finding in self.add(environments, Kind::Ordinary, object, action) {
+        for finding in self.add(environments, kind, object, action) {
             finding.lifetime_ms = Some(lifetime_ms);
         }
     }
@@ -59,17 +67,21 @@ impl Inspection<'_, '_> {
             && left.is_none_or(|expires| !outlives(expires, Some(now.plus(ROLL_GRACE_UNAPPROVED_MAX))))
     }
 
-    /// Whether the caller has created or last rolled the token. Only then does its replacement show the caller nothing new.
-    /// A name would not prove that, because an administrator can issue or roll another token of that name.
-    fn has_seen(&self, item: &AccessItem, created: UnixMillis) -> Result<bool, Halt> {
+    /// Takes out the environments that know the caller to have created or last rolled the old token. There, its replacement
+    /// shows the caller nothing new.
+    fn omit_if_seen(&self, all: Environments, old: &AccessItem, created: UnixMillis) -> Result<Environments, Halt> {
         let state = self.before.state;
-        let caller = state.actor(self.caller)?;
-        let Some(creator) = state.ownership(item)?.creators.into_iter().next() else { return Ok(false) };
+        let Some(creator) = state.ownership(old)?.creators.into_iter().next() else { return Ok(all) };
+        let party = creator.subject.map(Party::Person).or(creator.member.map(Party::Member));
+        let creator = EarlierCaller { party, token: creator.token, time: created };
 
-        Ok(match creator.subject {
-            Some(subject) => caller.subject == Some(subject),
-            None => creator.token == caller.token && self.caller.token.created <= created,
-        })
+        let mut unseen = Environments::new();
+        for environment in all {
+            if !state.is_same_caller(self.caller, &creator, &environment)? {
+                unseen.insert(environment);
+            }
+        }
+        Ok(unseen)
     }
 
     pub(super) fn check_consumer_token(&mut self, hash: [u8; 32]) -> Result<(), Halt> {
@@ -78,6 +90,7 @@ impl Inspection<'_, '_> {
             return Ok(());
         }
 
+        let mut environments = self.list_of_consumer(&new.consumer)?;
         for (key, _) in self.after.list_writes(Keyspace::ConsumerToken) {
             if let Some(at) = key.decode().ok().and_then(key::ConsumerToken::from_typed)
                 && let Some(old) = self.before.read(at.clone())?.filter(|old| old.consumer == new.consumer)
@@ -86,12 +99,11 @@ impl Inspection<'_, '_> {
                     self.after.read(at)?.map(|token| token.expires),
                     new.expires,
                 )
-                && self.has_seen(&AccessItem::ConsumerToken(old.consumer, old.token_id), old.created)?
             {
-                return Ok(());
+                let item = AccessItem::ConsumerToken(old.consumer, old.token_id);
+                environments = self.omit_if_seen(environments, &item, old.created)?;
             }
         }
-        let environments = self.list_of_consumer(&new.consumer)?;
         self.add_token(environments, Kind::Ordinary, &format!("consumer {}", new.consumer), new.expires);
         Ok(())
     }
@@ -130,7 +142,8 @@ impl Inspection<'_, '_> {
         let Some(after) = self.after.read(at.clone())? else { return Ok(()) };
         if self.before.read(at)?.is_none_or(|before| outlives(after.expires, before.expires)) {
             let action = format!("let {} read as it", member.name);
-            self.add_grant(self.list_of_consumer(&consumer)?, &format!("consumer {consumer}"), &action, after.expires);
+            let environments = self.list_of_consumer(&consumer)?;
+            self.add_grant(environments, Kind::Ordinary, &format!("consumer {consumer}"), &action, after.expires);
         }
         Ok(())
     }
@@ -146,11 +159,30 @@ impl Inspection<'_, '_> {
                 .is_some_and(|before| before.grants.contains(grant) && !outlives(expires, before.expiry_of(grant)));
             if !had_it {
                 let action = format!("grant {}", self.before.state.name_grant(grant)?);
-                let environments = reach::list_read_by_role(self.before, grant)?;
-                self.add_grant(environments, &format!("member {}", member.name), &action, expires);
+                let object = format!("member {}", member.name);
+                let exempting = self.list_exempting(&member)?;
+                let read = &reach::list_read_by_role(self.before, grant)? - &exempting;
+                self.add_grant(exempting, Kind::Protection, &object, &action, expires);
+                self.add_grant(read, Kind::Ordinary, &object, &action, expires);
             }
         }
         Ok(())
+    }
+
+    /// Lists the environments with a pipeline that logs in as this member. It may do alone whatever the member's roles allow.
+    fn list_exempting(&self, member: &MemberRef) -> Result<Environments, Halt> {
+        let mut found = Environments::new();
+        for (environment, protection) in self.before.state.list_protections()? {
+            for party in protection.pipelines.into_keys() {
+                if let Party::Rule(rule) = party
+                    && let Some(record) = self.before.read(key::Rule { rule })?
+                    && matches!(record.result, RuleResult::Login(terms) if terms.member == *member)
+                {
+                    found.insert(environment.clone());
+                }
+            }
+        }
+        Ok(found)
     }
 
     pub(super) fn check_operator_token(&mut self, hash: [u8; 32]) -> Result<(), Halt> {
@@ -174,15 +206,23 @@ impl Inspection<'_, '_> {
 
         if let Some(member) = member
             && self.after.has(key::UsesReadGrants { token })
-            && !self.replaces_operator_token(line, new.expires)?
         {
-            let environments = reach::list_read_by_member(self.before, &member)?;
+            let read = reach::list_read_by_member(self.before, &member)?;
+            let environments = match self.find_replaced_operator_token(line, new.expires)? {
+                Some(old) if old.token == self.caller.token.token_id => Environments::new(),
+                Some(old) => self.omit_if_seen(read, &AccessItem::OperatorToken(old.token), old.created)?,
+                None => read,
+            };
             self.add_token(environments, Kind::Ordinary, &format!("{object}, with its read grants"), new.expires);
         }
         Ok(())
     }
 
-    fn replaces_operator_token(&self, line: [u8; 32], new_expires: Option<UnixMillis>) -> Result<bool, Halt> {
+    fn find_replaced_operator_token(
+        &self,
+        line: [u8; 32],
+        new_expires: Option<UnixMillis>,
+    ) -> Result<Option<OldToken>, Halt> {
         for (key, _) in self.after.list_writes(Keyspace::OperatorToken) {
             if let Ok(TypedKey::OperatorToken { hash }) = key.decode()
                 && let Some(old) = self.before.read(key::OperatorToken { hash })?
@@ -190,12 +230,10 @@ impl Inspection<'_, '_> {
             {
                 let after = self.after.read(key::OperatorToken { hash })?.map(|token| token.expires);
                 let old = OldToken { token: old.token_id, created: old.created, expires: old.expires };
-                let is_known = old.token == self.caller.token.token_id
-                    || self.has_seen(&AccessItem::OperatorToken(old.token), old.created)?;
-                return Ok(is_known && self.is_replaced(old, after, new_expires));
+                return Ok(self.is_replaced(old, after, new_expires).then_some(old));
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
     pub(super) fn check_rule(&mut self, rule: RuleRef) -> Result<(), Halt> {
