@@ -102,8 +102,16 @@ type App struct {
 	addedLock sync.Mutex
 	added     []*subscriber
 
-	// Only the goroutine that follows changes uses this.
+	hasCallbacks atomic.Bool
+
+	// What the program has read: its last snapshot, and where it has read single values since.
+	readLock sync.Mutex
+	taken    Values
+	read     map[string]Values
+
+	// Only the goroutine that follows changes uses these.
 	skipped map[string]string
+	using   string
 }
 
 // Load reads the variables of the caller's app from an edge, and follows their changes until [App.Close].
@@ -134,6 +142,7 @@ func LoadApp(ctx context.Context, name string) (*App, error) {
 
 	app.loaded = reply.toValues(response.Header.Get("ETag"))
 	app.values.Store(&app.loaded)
+	app.taken, app.read, app.using = Values{all: new(map[string]string)}, map[string]Values{}, app.loaded.etag
 	app.warnOfSkipped(reply.Skipped)
 	background, stop := context.WithCancel(context.Background())
 	app.stop = stop
@@ -166,10 +175,28 @@ func prepare(name string) (*App, *Error) {
 }
 
 // Snapshot returns all variables at one moment. Use it for values that belong together, such as a user and a password.
-func (a *App) Snapshot() Values { return *a.values.Load() }
+func (a *App) Snapshot() Values {
+	a.readLock.Lock()
+	defer a.readLock.Unlock()
+	a.taken = a.current()
+	clear(a.read)
+	return a.taken
+}
 
 // Get returns a variable's value. Like [os.Getenv], it returns "" if there is none.
-func (a *App) Get(name string) string { return a.Snapshot().Get(name) }
+func (a *App) Get(name string) string {
+	a.readLock.Lock()
+	defer a.readLock.Unlock()
+	values := a.current()
+	value, exists := values.Lookup(name)
+	_, wasTaken := a.taken.Lookup(name)
+	if _, wasRead := a.read[name]; exists || wasTaken || wasRead {
+		a.read[name] = values
+	}
+	return value
+}
+
+func (a *App) current() Values { return *a.values.Load() }
 
 // OnChange calls callback with the new values after each change. The App itself has them only once all callbacks have returned.
 //
@@ -183,7 +210,7 @@ func (a *App) OnChange(callback func(Values) error) {
 // Follow is like [App.OnChange], but first calls callback with the present values, and returns its error. If those values are being
 // rolled out, that error also rolls them back.
 func (a *App) Follow(callback func(Values) error) error {
-	values := a.Snapshot()
+	values := a.current()
 	err := callback(values)
 	if err == nil {
 		a.subscribe(callback, values)
@@ -197,10 +224,11 @@ func (a *App) Follow(callback func(Values) error) error {
 }
 
 // Format shows only the names of the variables.
-func (a *App) Format(state fmt.State, verb rune) { a.Snapshot().Format(state, verb) }
+func (a *App) Format(state fmt.State, verb rune) { a.current().Format(state, verb) }
 
 func (a *App) subscribe(callback func(Values) error, used Values) {
 	_, file, line, _ := runtime.Caller(2)
+	a.hasCallbacks.Store(true)
 	a.addedLock.Lock()
 	a.added = append(a.added, &subscriber{callback: callback, place: fmt.Sprintf("%s:%d", file, line), values: used})
 	a.addedLock.Unlock()
@@ -208,7 +236,7 @@ func (a *App) subscribe(callback func(Values) error, used Values) {
 	go func() {
 		a.turn.Lock()
 		defer a.turn.Unlock()
-		a.notify(a.Snapshot(), false)
+		a.notify(a.current(), false)
 	}()
 }
 
@@ -248,7 +276,7 @@ func (a *App) follow(ctx context.Context, position string) {
 	defer func() { a.edges.transport.Load().CloseIdleConnections() }()
 	received, rejection, failures := a.loaded.etag, "", 0
 	for ctx.Err() == nil {
-		query := url.Values{"using": {a.Snapshot().etag}, "min_position": {position}}
+		query := url.Values{"using": {a.findUsedETag()}, "min_position": {position}}
 		// After an error, ask without waiting, so that the recovery is logged at once.
 		if failures == 0 {
 			query.Set("wait", "10s")
@@ -278,6 +306,34 @@ func (a *App) follow(ctx context.Context, position string) {
 	}
 }
 
+// findUsedETag assumes that a program without a callback keeps each value that it has read, until it reads that name again.
+func (a *App) findUsedETag() string {
+	a.readLock.Lock()
+	held := maps.Clone(*a.taken.all)
+	read := maps.Clone(a.read)
+	a.readLock.Unlock()
+
+	values := a.current()
+	isOutdated := func(name, old string) bool {
+		now, found := values.Lookup(name)
+		return !found || now != old
+	}
+	holdsOld := false
+	for name, from := range read {
+		delete(held, name)
+		old, found := from.Lookup(name)
+		holdsOld = holdsOld || found && isOutdated(name, old)
+	}
+	for name, old := range held {
+		holdsOld = holdsOld || isOutdated(name, old)
+	}
+
+	if !holdsOld || a.hasCallbacks.Load() {
+		a.using = values.etag
+	}
+	return a.using
+}
+
 func (a *App) findFailure() string {
 	a.turn.Lock()
 	defer a.turn.Unlock()
@@ -295,7 +351,7 @@ func (a *App) apply(reply *variablesReply, etag string) string {
 	defer a.turn.Unlock()
 	a.warnOfSkipped(reply.Skipped)
 
-	old, values := a.Snapshot(), reply.toValues(etag)
+	old, values := a.current(), reply.toValues(etag)
 	// A name that gains a second source is skipped, and must not vanish from a running program.
 	for name := range reply.Skipped {
 		if value, found := old.Lookup(name); found {

@@ -54,8 +54,13 @@ class Values {
 
     /** Compares these names, or else all. @param {Values} one @param {Values} other @param {string[]} [names] */
     static differ(one, other, names) {
-        names ??= [one, other].flatMap((values) => [...values.#text.keys(), ...values.#base64.keys()]);
+        names ??= [one, other].flatMap(Values.listNames);
         return names.some((name) => one.#text.get(name) !== other.#text.get(name) || one.#base64.get(name) !== other.#base64.get(name));
+    }
+
+    /** @param {Values} values */
+    static listNames(values) {
+        return [...values.#text.keys(), ...values.#base64.keys()];
     }
 
     /** @param {Values} values @param {Values} [before] */
@@ -117,20 +122,48 @@ class Follower {
     #values;
     #etag;
     #hasCandidates;
+    /** The program's last snapshot. @type {Values | undefined} */
+    #taken;
+    /** Where it has read single values since. @type {Map<string, Values>} */
+    #read = new Map();
+    #using;
 
     /** @param {Edges} edges @param {import("./servers.js").Response} first @param {(message: string) => void} log */
     constructor(edges, first, log) {
         this.#edges = edges;
         this.#log = log;
         this.#values = this.#loaded = new Values(first.body);
-        this.#etag = String(first.headers.etag);
+        this.#etag = this.#using = String(first.headers.etag);
         this.#hasCandidates = first.body.candidates.length > 0;
         this.#warnOfSkipped(this.#values);
         void this.#follow(String(first.headers["cinnabar-position"]));
     }
 
-    snapshot() {
+    findValues() {
         return this.#loading && inCallback.getStore() === this.#loading ? this.#loading : this.#values;
+    }
+
+    snapshot() {
+        this.#read.clear();
+        return (this.#taken = this.findValues());
+    }
+
+    /** @param {string} name */
+    read(name) {
+        const values = this.findValues();
+        if (values.has(name) || this.#taken?.has(name) || this.#read.has(name)) this.#read.set(name, values);
+        return values;
+    }
+
+    /** Without a callback, a program keeps each value that it has read, until it reads that name again. */
+    #findUsedEtag() {
+        const taken = this.#taken;
+        const held = new Map(this.#read);
+        if (taken) for (const name of Values.listNames(taken)) held.set(name, held.get(name) ?? taken);
+
+        const isOutdated = held.entries().some(([name, old]) => old.has(name) && Values.differ(old, this.#values, [name]));
+        if (this.subscribers.length || !isOutdated) this.#using = this.#etag;
+        return this.#using;
     }
 
     /** @param {Subscriber["callback"]} callback */
@@ -170,7 +203,7 @@ class Follower {
         while (!signal.aborted) {
             const failure = rejection ?? this.subscribers.find((subscriber) => subscriber.failure)?.failure;
             // After an error, ask without waiting, so that the recovery is logged at once.
-            const query = { using: this.#etag, min_position: position, wait: failures ? "0s" : "10s", ...(failure && { failure }) };
+            const query = { using: this.#findUsedEtag(), min_position: position, wait: failures ? "0s" : "10s", ...(failure && { failure }) };
             let response;
             try {
                 const request = this.#edges.prepare(query, { "if-none-match": received });
@@ -261,12 +294,12 @@ class App {
 
     /** @param {string} name @param {string} [fallback] */
     get(name, fallback) {
-        return this.snapshot().get(name, fallback);
+        return this.#follower.read(name).get(name, fallback);
     }
 
     /** @param {string} name */
     has(name) {
-        return this.snapshot().has(name);
+        return this.#follower.findValues().has(name);
     }
 
     /** @param {Subscriber["callback"]} callback */

@@ -67,6 +67,13 @@ func run(words []string) (result any, err error) {
 		}
 		go watchValues()
 		return describe(app.Snapshot()), nil
+	case "open":
+		if app, err = cinnabar.Load(context.Background()); err != nil {
+			return nil, err
+		}
+		return app.Get("DB_USER"), nil
+	case "get":
+		return app.Get("DB_USER"), nil
 	case "write":
 		return write(words)
 	case "size":

@@ -28,6 +28,8 @@ async function run(command, word, count = 0, size = 0) {
         setInterval(look, 2).unref();
         return describe(app);
     }
+    if (command === "open") app = await load();
+    if (command === "open" || command === "get") return app.get("DB_USER");
     if (command === "write") {
         const padding = Array.from({ length: Number(count) }, (_, number) => [`PAD_${number}`, Buffer.alloc(Number(size), 255)]);
         const values = { DB_USER: `user-${word}`, DB_PASSWORD: `password-${word}`, ...Object.fromEntries(padding) };

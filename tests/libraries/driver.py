@@ -52,6 +52,10 @@ def run(command: str, word: str = "", count: str = "0", size: str = "0") -> str:
         app = cinnabar_client.load()
         threading.Thread(target=watch_values, daemon=True).start()
         return describe(app.snapshot())
+    if command == "open":
+        app = cinnabar_client.load()
+    if command in ("open", "get"):
+        return app["DB_USER"]
     if command == "write":
         padding = {f"PAD_{number}": b"\xff" * int(size) for number in range(int(count))}
         written = cinnabar_client.write(sys.argv[1], {"DB_USER": f"user-{word}", "DB_PASSWORD": f"password-{word}", **padding})

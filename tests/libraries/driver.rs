@@ -50,6 +50,11 @@ async fn run(line: &str) -> Result<String, AppError> {
             std::thread::spawn(watch_values);
             return Ok(describe());
         }
+        ["open", ..] => {
+            APP.set(cinnabar_client::load().await?).unwrap();
+            return Ok(APP.wait().get("DB_USER").unwrap());
+        }
+        ["get", ..] => return Ok(APP.wait().get("DB_USER").unwrap()),
         ["write", word, count, size, ..] => {
             let pair = [("DB_USER", "user"), ("DB_PASSWORD", "password")];
             let pair = pair.map(|(name, start)| (name.to_owned(), format!("{start}-{word}").into_bytes()));

@@ -93,6 +93,10 @@ class _Follower:
 
         self.subscribers: list[_Subscriber] = []
         self._has_changed = False
+        # What the program has read: its last snapshot, and single values since.
+        self.taken: dict[str, str | bytes] = {}
+        self.read: dict[str, str | bytes | None] = {}
+        self._using = self.values._etag
         self._start()
 
     def _reset(self) -> None:
@@ -136,6 +140,14 @@ class _Follower:
             headers["Authorization"] = f"Bearer {token}"
         return self._servers.send(f"{self._path}?program={self._program}&{urlencode(query)}", headers, None, seconds, ServerError)
 
+    def _find_used_etag(self) -> str:
+        """Without a callback, a program keeps each value that it has read, until it reads that name again."""
+        values = self.values
+        held = {**self.taken, **self.read}
+        if self.subscribers or all(value in (None, values._all.get(name)) for name, value in held.items()):
+            self._using = values._etag
+        return self._using
+
     def _follow(self) -> None:
         self._catch_up()
         received = self.values._etag
@@ -143,7 +155,7 @@ class _Follower:
         failures = 0
         while not self._closed.is_set():
             # After an error, ask without waiting, so that the recovery is logged at once.
-            query = {"using": self.values._etag, "min_position": self._position, "wait": "0s" if failures else "10s"}
+            query = {"using": self._find_used_etag(), "min_position": self._position, "wait": "0s" if failures else "10s"}
             if failure := rejection or next((one.failure for one in self.subscribers if one.failure), None):
                 query["failure"] = failure
             try:
@@ -260,6 +272,18 @@ class App:
 
     def snapshot(self) -> Values:
         """Returns all variables at one moment. Use this for values that belong together, such as a user and a password."""
+        values = self._find_values()
+        self._follower.taken, self._follower.read = values._all, {}
+        return values
+
+    def _read(self, name: str) -> Values:
+        values = self._find_values()
+        follower = self._follower
+        if name in values._all or name in follower.taken or name in follower.read:
+            follower.read[name] = values._all.get(name)
+        return values
+
+    def _find_values(self) -> Values:
         follower = self._follower
         # Some servers, such as uWSGI, fork without telling Python.
         if follower.pid != os.getpid():
@@ -268,13 +292,13 @@ class App:
         return loading if loading is not None and _in_callback.get() is loading else follower.values
 
     def __getitem__(self, name: str) -> str:
-        return self.snapshot()[name]
+        return self._read(name)[name]
 
     def __contains__(self, name: str) -> bool:
-        return name in self.snapshot()
+        return name in self._find_values()
 
     def get(self, name: str, default: Default = None) -> str | Default:  # type: ignore[assignment]
-        return self.snapshot().get(name, default)
+        return self._read(name).get(name, default)
 
     def on_change(self, callback: Callback) -> Callback:
         """Calls `callback` with the new values after each change. Other code sees them once all callbacks have returned.
@@ -306,7 +330,7 @@ class App:
         self._follower.close()
 
     def __repr__(self) -> str:
-        return f"<cinnabar_client.App {', '.join(self.snapshot()._all)}>"
+        return f"<cinnabar_client.App {', '.join(self._find_values()._all)}>"
 
 
 def _run_in_this_loop(callback: Callable[[Values], Any]) -> Callable[[Values], object]:

@@ -6,6 +6,8 @@
 //! | command | effect |
 //! |---|---|
 //! | `load` | Loads the app. Another thread then prints `seen USER PASSWORD` whenever that pair changes. |
+//! | `open` | Loads the app, and reads only the user, once. |
+//! | `get` | Reads the user again. |
 //! | `follow` | Adds a callback, which prints `changed USER PASSWORD`. It fails if the password contains `bad`. |
 //! | `start` | Like `follow`, but also calls it at once. It answers `started` or `failed`. |
 //! | `leave` | Changes the working directory. |
@@ -491,6 +493,28 @@ async fn load_waits_for_an_edge_that_is_down_beside_a_wrong_server() {
         scenario.drivers[index].expect("user-first").await;
         proxy.abort();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn program_without_a_callback_holds_a_value_until_it_reads_it_again() {
+    let mut scenario = Scenario::prepare(1, 1).await;
+    scenario.read_all_as("python").await;
+    scenario.start();
+    scenario.run("open", "user-first").await;
+    scenario.write_elsewhere("python", "second").await;
+
+    // Each new variable ends a poll. So once the second has arrived, the edge has a report about the new pair.
+    for name in ["LATER", "LAST"] {
+        let store = v1::StoreRef { account: Fleet::ACCOUNT.into(), store: "python".into() };
+        scenario.fleet.operator().client.write_secrets(build_write(store, [new_value(name, b"x")])).await.unwrap();
+        scenario.until_held(&format!("python/{name}"), 4).await;
+    }
+    scenario.until_held("python/DB_USER", 4).await;
+
+    // They have never read the password, so it does not matter.
+    scenario.run("get", "user-second").await;
+    scenario.until_held("python/DB_USER", 0).await;
+    scenario.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -57,6 +57,30 @@ struct Follower {
     subscribers: tokio::sync::Mutex<Vec<Subscriber>>,
     /// The callbacks that wait for that lock, so that a callback can register another.
     added: Mutex<Vec<Subscriber>>,
+    reads: Mutex<Reads>,
+}
+
+/// Without a callback, a program keeps each value that it has read, until it reads that name again.
+#[derive(Default)]
+struct Reads {
+    snapshot: Option<Arc<Variables>>,
+    /// Where it has read single values since that snapshot.
+    single: BTreeMap<String, Arc<Variables>>,
+}
+
+impl Reads {
+    fn record(&mut self, name: &str, values: Arc<Variables>) {
+        let is_known = self.snapshot.iter().chain([&values]).any(|known| known.all.contains_key(name));
+        if is_known || self.single.contains_key(name) {
+            self.single.insert(name.to_owned(), values);
+        }
+    }
+
+    fn are_outdated(&self, now: &Variables) -> bool {
+        let in_snapshot = self.snapshot.iter().flat_map(|old| old.all.keys().map(move |name| (name, old)));
+        let mut held = in_snapshot.filter(|(name, _)| !self.single.contains_key(*name)).chain(&self.single);
+        held.any(|(name, old)| old.get_bytes(name).is_some_and(|value| now.get_bytes(name) != Some(value)))
+    }
 }
 
 /// An app's variables, which a task keeps up to date. Reading one makes no call.
@@ -116,6 +140,7 @@ impl App {
             values,
             subscribers: Vec::new().into(),
             added: Mutex::default(),
+            reads: Mutex::default(),
         });
         let task = tokio::spawn(follower.clone().follow(position)).abort_handle();
         Ok(Self { follower, runtime: Handle::current(), task, has_callbacks: false.into() })
@@ -123,13 +148,22 @@ impl App {
 
     /// Returns all variables at one moment. Use this for values that belong together, such as a user and a password.
     pub fn snapshot(&self) -> Arc<Variables> {
+        let values = self.find_values();
+        *self.follower.reads.lock() = Reads { snapshot: Some(values.clone()), single: BTreeMap::new() };
+        values
+    }
+
+    fn find_values(&self) -> Arc<Variables> {
         let loading = IN_CALLBACK.try_with(|(app, values)| Arc::ptr_eq(app, &self.follower).then(|| values.clone()));
         loading.ok().flatten().unwrap_or_else(|| self.follower.current())
     }
 
     /// Returns `None` if the app has no such variable, or if its value is not UTF-8.
     pub fn get(&self, name: &str) -> Option<String> {
-        self.snapshot().get(name).map(str::to_owned)
+        let values = self.find_values();
+        let value = values.get(name).map(str::to_owned);
+        self.follower.reads.lock().record(name, values);
+        value
     }
 
     /// Calls `callback` with the new values after each change. Other tasks see them once all callbacks have finished.
@@ -209,7 +243,7 @@ impl Drop for App {
 
 impl fmt::Debug for App {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("App").field(&self.snapshot()).finish()
+        f.debug_tuple("App").field(&self.find_values()).finish()
     }
 }
 
@@ -253,14 +287,22 @@ impl Follower {
     async fn follow(self: Arc<Self>, mut position: Position) {
         let Self { client, path, .. } = &*self;
         let mut received = self.loaded.etag.clone();
+        let mut used = received.clone();
         let mut rejection: Option<String> = None;
         let mut failures = 0;
         loop {
-            let lasting = self.subscribers.lock().await.iter().find_map(|subscriber| subscriber.failure.clone());
+            let subscribers = self.subscribers.lock().await;
+            let lasting = subscribers.iter().find_map(|subscriber| subscriber.failure.clone());
+            let current = self.current();
+            if !subscribers.is_empty() || !self.reads.lock().are_outdated(&current) {
+                used.clone_from(&current.etag);
+            }
+            drop((subscribers, current));
+
             let failure = rejection.clone().or(lasting).map(|text| format!("&failure={}", escape(&text)));
             // After an error, ask without waiting, so that the recovery is logged at once.
             let wait = if failures == 0 { "10s" } else { "0s" };
-            let using = escape(&self.current().etag);
+            let using = escape(&used);
             let target =
                 format!("{path}&using={using}&min_position={position}&wait={wait}{}", failure.unwrap_or_default());
 
