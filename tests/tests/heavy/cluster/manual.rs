@@ -109,7 +109,7 @@ fn edit(file: &Path, change: impl FnOnce(String) -> String) {
 }
 
 async fn log_in(fleet: &Fleet, token: &str) {
-    let run = fleet.cli.pipe(token.as_bytes(), &["login"]).await;
+    let run = fleet.cli.pipe(token.as_bytes(), &["login", "--yes"]).await;
     assert_eq!(run.code, 0, "{run:?}");
 }
 

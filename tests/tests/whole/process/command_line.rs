@@ -197,9 +197,14 @@ async fn check_login(dev: &Dev, cli: &Cli) {
 
     let mut with_newline = token.as_bytes().to_vec();
     with_newline.push(b'\n');
-    let unconfirmed = cli.pipe(&with_newline, &["login"]).await;
-    assert!(unconfirmed.code == 2 && unconfirmed.stderr.contains("its only copy"), "{unconfirmed:?}");
-    assert_eq!(fs::read_to_string(dev.path("contexts.toml")).unwrap(), before);
+    let create_brief =
+        ["--format", "json", "token", "create", "brief", "--grant", "super-administrator", "--expires-in", "2d"];
+    let brief = cli.ok(&create_brief).await.json();
+    for lesser in [token, brief["token"].as_str().unwrap()] {
+        let unconfirmed = cli.pipe(lesser.as_bytes(), &["login"]).await;
+        assert!(unconfirmed.code == 2 && unconfirmed.stderr.contains("its only copy"), "{unconfirmed:?}");
+        assert_eq!(fs::read_to_string(dev.path("contexts.toml")).unwrap(), before);
+    }
 
     let run = cli.pipe(&with_newline, &["login", "--yes"]).await;
     assert!(run.code == 0 && run.stdout.contains("reporter") && !format!("{run:?}").contains(token), "{run:?}");

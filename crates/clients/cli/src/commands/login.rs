@@ -34,8 +34,8 @@ pub(super) async fn run(session: &Session, arguments: LoginArgs) -> Result<(), F
 
     let token = Token::new(text.clone()).map_err(|error| Failure::usage(error.to_string()))?;
     let reply = session.control_as(Some(token))?.who_am_i(v1::WhoAmIRequest {}).await?;
-    if !is_oidc && !administers_cluster(&reply) {
-        confirm_loss_of_administrator(session, &name, arguments.yes).await?;
+    if !is_oidc && !arguments.yes {
+        confirm_loss_of_administrator(session, &name, &reply).await?;
     }
 
     Contexts::change(&Contexts::path()?, |contexts| {
@@ -131,19 +131,24 @@ async fn protect_long_lived_token(session: &Session, name: &str) -> Result<(), F
     Err(Failure::with_kind(ErrorKind::Precondition, message))
 }
 
-/// Only such a token can issue another like it.
 fn administers_cluster(caller: &v1::WhoAmIReply) -> bool {
     let is_unlimited = |grant: &v1::TokenGrant| grant.role == "super-administrator" && grant.account.is_empty();
     caller.permission == "edit" && caller.grants.iter().any(is_unlimited)
 }
 
-async fn confirm_loss_of_administrator(session: &Session, context: &str, yes: bool) -> Result<(), Failure> {
+/// Asks unless the new token could issue another like the saved one.
+async fn confirm_loss_of_administrator(session: &Session, context: &str, new: &v1::WhoAmIReply) -> Result<(), Failure> {
     let Some(saved) = find_long_lived_token(session).await?.filter(administers_cluster) else { return Ok(()) };
+    let lasts_as_long = new.expires_ms == 0 || saved.expires_ms != 0 && new.expires_ms >= saved.expires_ms;
+    if administers_cluster(new) && lasts_as_long {
+        return Ok(());
+    }
+
     let what = format!(
         "this replaces the Super Administrator token {} in context {context}, which may be its only copy",
         saved.name
     );
-    session.prompt_to_continue(&what, yes)
+    session.prompt_to_continue(&what, false)
 }
 
 /// Exchanges the identity of this CI job, or else of the user, for a cluster token.

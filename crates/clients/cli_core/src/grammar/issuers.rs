@@ -33,7 +33,7 @@ pub struct LoginArgs {
     /// Do not open a browser, and read the address to which it is redirected from stdin, for example over SSH
     #[arg(long, requires = "oidc", conflicts_with = "id_token_file")]
     pub no_browser: bool,
-    /// Replace a lasting Super Administrator token with a lesser one, without asking
+    /// Replace a lasting Super Administrator token with a lesser or shorter-lived one, without asking
     #[arg(long, conflicts_with = "oidc")]
     pub yes: bool,
 }
