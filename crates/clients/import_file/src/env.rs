@@ -26,20 +26,11 @@ use crate::{
     references::{Uses, expand, has_reference, take_reference},
 };
 
-/// The length of a key of 16 bytes in Base64. Its padding would make it a name with an empty value.
-const KEY_DIGITS_MIN: usize = 24;
-
 pub(super) fn parse(text: &str, form: FileForm, references: Option<References>) -> ParsedFile {
     // Normalise line breaks, so that a value does not depend on the editor that wrote the file.
     let text = Zeroizing::new(text.replace("\r\n", "\n").replace('\r', "\n"));
     let mut rest = Cursor { text: &text, line: 1 };
     let mut parsed = ParsedFile::default();
-    if text.trim().len() >= KEY_DIGITS_MIN && ends_like_base64(text.trim()) {
-        let what = "this is one value in Base64, not NAME=VALUE: store it with `cinnabar secret create STORE/NAME`";
-        parsed.errors.push(ParseError::new(1, what));
-        return parsed;
-    }
-
     let mut strays = StrayLines::default();
 
     loop {
@@ -166,8 +157,8 @@ fn explain_stray_line(line: &str, form: FileForm) -> String {
             "Store a key or certificate separately: `cinnabar secret create STORE/NAME --file FILE`"
         }
         _ if is_base64_value(line.trim_end()) => {
-            "This looks like Base64. Give the value a name, and put a value that spans several lines in quotes. For an \
-             empty variable, write NAME=\"\""
+            "This looks like Base64. Store one value with `cinnabar secret create STORE/NAME`, put a value that spans \
+             several lines in quotes, or write an empty variable as NAME=\"\""
         }
         _ if line.split_once(':').is_some_and(|(name, _)| types::SecretName::new(name).is_ok()) => {
             "Write `=` instead of `:`"
@@ -626,6 +617,7 @@ mod tests {
             ("A=it's", &[("A", "it's")]),
             ("export=1", &[("export", "1")]),
             ("CorsOrigins=\nS3BucketKey=\nS3REGIO=", &[("CorsOrigins", ""), ("S3BucketKey", ""), ("S3REGIO", "")]),
+            ("googleOAuth2ClientToken=", &[("googleOAuth2ClientToken", "")]),
             ("s3BucketIds=\"\"", &[("s3BucketIds", "")]),
         ] {
             assert_eq!(read(text, FileForm::Env), pairs(wanted), "{text}");

@@ -83,7 +83,7 @@ impl RestRequest {
 
     /// A client that sends back a secret as it got it must not undo a change that somebody has made since.
     pub(super) fn default_to_etag(&mut self, in_body: Option<String>) {
-        self.if_match = self.if_match.take().or(in_body);
+        self.if_match = self.if_match.take().or(in_body.filter(|etag| !etag.is_empty()));
     }
 
     /// Returns the etag that the secret in the path must have, or an empty text. A retry must then be recognised, or it
