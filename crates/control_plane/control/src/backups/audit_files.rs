@@ -27,6 +27,13 @@ pub(super) struct AuditName {
     path: PathBuf,
 }
 
+impl AuditName {
+    /// Whether the file is from this node's history. Returns `None` if the node lacks the file's last entry.
+    pub(super) fn is_own(&self, core: &Core) -> Option<bool> {
+        Some(shorten_hash(core.audit.log.find_hash(self.sequences.end - 1).ok()??) == self.hash)
+    }
+}
+
 fn shorten_hash(hash: Hash) -> String {
     types::to_hex(&hash.as_bytes()[..8])
 }
@@ -73,7 +80,7 @@ impl AuditCopy<'_> {
         names.extract_if(.., |name| name.sequences.end <= retained_from).for_each(|name| remove_file(&name.path));
         names.sort_by_key(|name| name.sequences.end);
 
-        let last = names.iter().rfind(|name| name.sequences.end <= end && self.is_own(name) != Some(false));
+        let last = names.iter().rfind(|name| name.sequences.end <= end && name.is_own(self.core) != Some(false));
         let start = match last {
             None => retained_from,
             Some(last) if last.sequences.end < end && self.can_extend(last) => last.sequences.start,
@@ -90,7 +97,7 @@ impl AuditCopy<'_> {
             self.copy_range(end..name.sequences.start, &[])?;
             let checked = std::fs::File::open(&name.path).map(backup::check);
             if matches!(checked, Ok(Err(BackupError::Corrupt { .. } | BackupError::Other)))
-                && self.is_own(name) == Some(true)
+                && name.is_own(self.core) == Some(true)
             {
                 tracing::warn!(path = %name.path.display(), "an audit file is corrupt; writing it again");
                 remove_file(&name.path);
@@ -99,11 +106,6 @@ impl AuditCopy<'_> {
             end = end.max(name.sequences.end);
         }
         Ok(())
-    }
-
-    /// Returns `None` if this node lacks the file's last entry.
-    fn is_own(&self, name: &AuditName) -> Option<bool> {
-        Some(shorten_hash(self.core.audit.log.find_hash(name.sequences.end - 1).ok()??) == name.hash)
     }
 
     fn can_extend(&self, name: &AuditName) -> bool {
@@ -131,7 +133,7 @@ impl AuditCopy<'_> {
 
             range.start = last + 1;
             for old in existing.iter().filter(|old| old.sequences.start >= *first && old.sequences.end <= range.start) {
-                if old.path != path && self.is_own(old) == Some(true) {
+                if old.path != path && old.is_own(self.core) == Some(true) {
                     remove_file(&old.path);
                 }
             }

@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     path::PathBuf,
 };
 
@@ -54,14 +55,15 @@ pub(crate) fn compare(core: &Core, copy: Vec<v1::BackupFile>) -> v1::CompareBack
     // The log comes first, so that a long download of backups does not delay it.
     let log = directory.list_log_files();
     let mut own: Vec<_> = log.iter().map(|file| (format!("log/{}", file.format(core.cluster)), file.bytes)).collect();
-    own.extend(directory.list_backups(core.clock.wall()).iter().rev().map(|file| (file.name.format(), file.bytes)));
+    let backups = directory.list_backups(core.clock.wall());
+    own.extend(backups.iter().rev().map(|file| (file.name.format(), file.bytes)));
     for file in directory.measure_audit_files() {
         own.extend(file.path.file_name().map(|name| (format!("audit/{}", name.display()), file.bytes)));
     }
 
     let copy: BTreeMap<_, _> = copy.into_iter().map(|file| (file.name, file.bytes)).collect();
     let all = copy.clone().into_iter().chain(own.iter().cloned()).collect();
-    let obsolete = select_obsolete(core, &directory, &all);
+    let obsolete = select_obsolete(core, &directory, &backups, &all);
 
     own.retain(|(name, _)| !copy.contains_key(name) && !obsolete.contains(name));
     v1::CompareBackupsReply {
@@ -70,7 +72,12 @@ pub(crate) fn compare(core: &Core, copy: Vec<v1::BackupFile>) -> v1::CompareBack
     }
 }
 
-fn select_obsolete(core: &Core, directory: &Directory, all: &BTreeMap<String, u64>) -> BTreeSet<String> {
+fn select_obsolete(
+    core: &Core,
+    directory: &Directory,
+    own: &[BackupFile],
+    all: &BTreeMap<String, u64>,
+) -> BTreeSet<String> {
     let mut obsolete = BTreeSet::new();
 
     let parse_log = |(name, bytes): (&String, &u64)| LogFile::parse(name.strip_prefix("log/")?, core.cluster, *bytes);
@@ -85,23 +92,57 @@ fn select_obsolete(core: &Core, directory: &Directory, all: &BTreeMap<String, u6
     let backups: Vec<_> = all.iter().filter_map(parse_backup).collect();
     if let Some((newest, every)) = backups.iter().max_by_key(|file| file.progress()).zip(core.backups.every) {
         let expired = retention::select_expired(&backups, newest, every, core.backups.keep);
-        obsolete.extend(expired.iter().map(|file| file.name.format()));
+
+        // Only of its own backups does this node know where they lie in the log.
+        let has = |files: &[BackupFile], wanted: &BackupFile| files.iter().any(|file| file.name == wanted.name);
+        let mut own_expired = Vec::from_iter(own.iter().copied().filter(|file| has(&expired, file)));
+        retention::spare_starts_of_log(own, &mut own_expired, |file| log::find_reach(&log, file));
+        let expired = expired.iter().filter(|file| !has(own, file) || has(&own_expired, file));
+        obsolete.extend(expired.map(|file| file.name.format()));
     }
 
-    let parse_audit =
-        |name: &'_ String| Some((directory.parse_audit_name(name.strip_prefix("audit/")?)?.sequences, name.clone()));
-    let mut audit: Vec<_> = all.keys().filter_map(parse_audit).collect();
-    audit.sort_by_key(|(sequences, _)| (sequences.start, std::cmp::Reverse(sequences.end)));
-    let mut covered = core.audit.log.cut().map_or(0, |cut| cut.sequence + 1);
-    let mut previous = 0..0;
-    for (sequences, name) in audit {
-        // Two files with the same entries are from different histories.
-        if sequences.end <= covered && sequences != previous {
-            obsolete.insert(name);
-        } else {
-            covered = covered.max(sequences.end);
-            previous = sequences;
+    let parse_audit = |name: &String| {
+        let parsed = directory.parse_audit_name(name.strip_prefix("audit/")?)?;
+        Some(AuditFile { is_own: parsed.is_own(core) == Some(true), sequences: parsed.sequences, name: name.clone() })
+    };
+    let retained_from = core.audit.log.cut().map_or(0, |cut| cut.sequence + 1);
+    obsolete.extend(select_obsolete_audit(all.keys().filter_map(parse_audit).collect(), retained_from));
+    obsolete
+}
+
+struct AuditFile {
+    name: String,
+    sequences: Range<u64>,
+    /// Whether it is known to be from this node's history.
+    is_own: bool,
+}
+
+/// After a restore, a file of the abandoned history has other entries under the same numbers. So only the files of this
+/// node's history replace each other.
+fn select_obsolete_audit(mut files: Vec<AuditFile>, retained_from: u64) -> Vec<String> {
+    files.sort_by_key(|file| (file.sequences.start, std::cmp::Reverse(file.sequences.end)));
+
+    let mut obsolete = Vec::new();
+    let mut covered = retained_from;
+    for AuditFile { name, sequences, is_own } in files {
+        if sequences.end <= if is_own { covered } else { retained_from } {
+            obsolete.push(name);
+        } else if is_own {
+            covered = sequences.end;
         }
     }
     obsolete
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn audit_file_of_another_history_replaces_none() {
+        let file = |sequences: Range<u64>, is_own| AuditFile { name: format!("{sequences:?}"), sequences, is_own };
+        let files =
+            vec![file(1..5, false), file(5..90, false), file(5..40, true), file(5..30, true), file(20..35, false)];
+        assert_eq!(select_obsolete_audit(files, 5), ["1..5", "5..30"]);
+    }
 }
