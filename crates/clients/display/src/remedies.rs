@@ -68,8 +68,8 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
             "Keep every data directory: one may hold the only copy of a write. Start any voter that is down, and see \
              'Recover from corruption or divergence' in the manual.",
         FindingKind::HistoryLost =>
-            "Stop the control nodes, and run `cinnabar backup restore --from-data` with the recovery key. See \
-             'Restore a cluster' in the manual.",
+            "Stop the control nodes, and restore the cluster with the recovery key. See 'Recover from a rollback' in the \
+             manual.",
         FindingKind::FormerNodesRunning =>
             "On each former node, run `systemctl disable --now cinnabar-control`. Then delete the file former-nodes in \
              the restored node's data directory.",

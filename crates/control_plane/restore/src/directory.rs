@@ -142,6 +142,13 @@ fn replay(request: &Request<'_>, saved: &Saved, log: &[PathBuf], until: Option<U
     Ok(replayed)
 }
 
+/// Finds the audit files in `dir` that lead up to `head`. Their hashes prove them, and the others do not matter.
+pub(crate) fn follow_audit_files(dir: &Path, head: AuditHeadRecord, recovery: &RecoveryKey) -> Option<AuditChain> {
+    let mut paths = Vec::new();
+    list_files(&dir.join("audit"), 0, &mut paths, &mut Vec::new()).ok()?;
+    Some(AuditFiles::read(&paths, recovery, &mut Vec::new()).follow(head))
+}
+
 fn list_files(dir: &Path, depth: usize, found: &mut Vec<PathBuf>, skipped: &mut Vec<String>) -> Result<()> {
     for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
         let entry = entry?;

@@ -72,7 +72,7 @@ pub fn check_destination(config: &ControlConfig) -> Result<(), RestoreError> {
 
 /// Restores into the data directory of `config`, which must have passed [`check_destination`].
 pub fn run(options: &Options, config: &ControlConfig, recovery: &RecoveryKey) -> Result<Outcome, RestoreError> {
-    let mut source = Source::open(options, recovery)?;
+    let mut source = Source::open(options, config, recovery)?;
     let node = RestoredNode::build(&source, config, recovery, options.new_cluster).map_err(failed)?;
     source.terms.token = node.token.hash();
 

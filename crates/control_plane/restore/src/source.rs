@@ -4,9 +4,9 @@ use std::{convert::identity, path::Path, sync::Arc};
 
 use backup::Origin;
 use bytes::Bytes;
-use runtime::RealDisk;
+use runtime::{RealDisk, config::ControlConfig};
 use seal::RecoveryKey;
-use state::{AuditEntry, State};
+use state::{AuditEntry, State, record::AuditHeadRecord};
 use storage::scripts::ScriptFiles;
 use types::Hash;
 
@@ -38,7 +38,11 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    pub(crate) fn open(options: &Options, recovery: &RecoveryKey) -> Result<Self, RestoreError> {
+    pub(crate) fn open(
+        options: &Options,
+        config: &ControlConfig,
+        recovery: &RecoveryKey,
+    ) -> Result<Self, RestoreError> {
         let origins = &choose_origins(options.signers.as_deref(), options.trust_archive, Some(recovery))?;
         let mut source = match (&options.file, &options.from_data) {
             (Some(dir), _) if dir.is_dir() => {
@@ -52,7 +56,13 @@ impl Source {
                 source.terms.notes.extend((origins.first() != Some(&opened.origin)).then(|| FORMER_KEY.to_owned()));
                 source
             }
-            (None, Some(dir)) => Self::read_data(dir)?,
+            (None, Some(dir)) => {
+                let mut source = Self::read_data(dir)?;
+                // The node's own audit log may begin when it joined, but its backups have the earlier entries too.
+                let backups = config.backups.choose_directory(dir);
+                source.audit_files = directory::follow_audit_files(&backups, source.find_audit_start()?, recovery);
+                source
+            }
             (None, None) => return Err(RestoreError::usage("name a backup directory or file, or use --from-data")),
         };
 
@@ -67,6 +77,14 @@ impl Source {
         self.later.as_ref().unwrap_or(&self.state)
     }
 
+    /// Returns the audit entry before those that were read.
+    fn find_audit_start(&self) -> Result<AuditHeadRecord, RestoreError> {
+        match self.audit.first() {
+            Some(first) => Ok(AuditHeadRecord { sequence: first.sequence - 1, hash: first.previous }),
+            None => self.state.audit_head().map_err(failed),
+        }
+    }
+
     fn read_data(dir: &Path) -> Result<Self, RestoreError> {
         let _lock = lock_data_dir(dir)?;
         let shown = dir.display();
@@ -75,6 +93,15 @@ impl Source {
                 "the node in {shown} is on hold: restore from its backups instead"
             )));
         }
+        // `mv` puts a directory inside its target if that exists from an earlier recovery.
+        let mut children = dir.read_dir().map_err(failed)?.flatten().map(|entry| entry.path());
+        if let Some(inner) = children.find(|child| child.join("raft/log").is_dir()) {
+            let inner = inner.display();
+            return Err(RestoreError::usage(format!(
+                "{shown} contains another data directory, {inner}: move that out, and name the one to restore"
+            )));
+        }
+
         let salvaged = replay_log(dir, false)?;
         if salvaged.state.settings().map_err(failed)?.is_none() {
             return Err(RestoreError::failed(format!("{shown} has no state: the node was never added to its cluster")));

@@ -225,6 +225,32 @@ async fn one_followers_directory_restores_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn restore_from_a_late_nodes_data_has_the_whole_audit_log() {
+    let mut fixture = Fixture::with_cluster().await;
+    fixture.run(0, "app create shop --from ~/.env").await;
+    let leaked = fixture.create_token("leaked").await;
+    fixture.run(0, &format!("consumer token revoke shop {leaked}")).await;
+    fixture.restore_own_backups("").await;
+
+    // A node that joins now gets the state, but no earlier audit entries.
+    fixture.join("two", "control", "").await;
+    fixture.until_readiness_contains("two", "[+] voter").await;
+    fixture.until_saved("two/backups").await;
+    fixture.stop("two");
+    fixture.stop("one");
+    fs::remove_dir_all(fixture.at("one/backups")).unwrap();
+    fixture.copy("two/backups", "one/backups");
+
+    fixture.copy("one/control", "two/control/control");
+    assert!(fixture.run_restore(2, "--from-data ~/two/control").await.contains("contains another data directory"));
+    fs::remove_dir_all(fixture.at("two/control/control")).unwrap();
+
+    fixture.restore_on_hold("--from-data ~/two/control").await;
+    fixture.take_over("--keep one-edge --confirm-access").await;
+    fixture.assert_audit_log_is_whole().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restore_to_an_earlier_time_keeps_revocations() {
     let mut fixture = Fixture::with_cluster().await;
     fixture.run(0, "app create shop --from ~/.env").await;
