@@ -32,6 +32,8 @@ import (
 const (
 	defaultSocket = "/run/cinnabar/edge.sock"
 	loadTimeout   = 10 * time.Second
+	// More would not fit into a URL.
+	outdatedNamesMax = 20
 )
 
 var loads atomic.Uint32
@@ -104,14 +106,13 @@ type App struct {
 
 	hasCallbacks atomic.Bool
 
-	// What the program has read: its last snapshot, and where it has read single values since.
+	// What the program has read: its last snapshot, and where it has read single values.
 	readLock sync.Mutex
 	taken    Values
 	read     map[string]Values
 
-	// Only the goroutine that follows changes uses these.
+	// Only the goroutine that follows changes uses this.
 	skipped map[string]string
-	using   string
 }
 
 // Load reads the variables of the caller's app from an edge, and follows their changes until [App.Close].
@@ -142,7 +143,7 @@ func LoadApp(ctx context.Context, name string) (*App, error) {
 
 	app.loaded = reply.toValues(response.Header.Get("ETag"))
 	app.values.Store(&app.loaded)
-	app.taken, app.read, app.using = Values{all: new(map[string]string)}, map[string]Values{}, app.loaded.etag
+	app.taken, app.read = Values{all: new(map[string]string)}, map[string]Values{}
 	app.warnOfSkipped(reply.Skipped)
 	background, stop := context.WithCancel(context.Background())
 	app.stop = stop
@@ -179,7 +180,6 @@ func (a *App) Snapshot() Values {
 	a.readLock.Lock()
 	defer a.readLock.Unlock()
 	a.taken = a.current()
-	clear(a.read)
 	return a.taken
 }
 
@@ -276,7 +276,7 @@ func (a *App) follow(ctx context.Context, position string) {
 	defer func() { a.edges.transport.Load().CloseIdleConnections() }()
 	received, rejection, failures := a.loaded.etag, "", 0
 	for ctx.Err() == nil {
-		query := url.Values{"using": {a.findUsedETag()}, "min_position": {position}}
+		query := url.Values{"using": {a.current().etag}, "outdated": {a.listOutdated()}, "min_position": {position}}
 		// After an error, ask without waiting, so that the recovery is logged at once.
 		if failures == 0 {
 			query.Set("wait", "10s")
@@ -306,32 +306,30 @@ func (a *App) follow(ctx context.Context, position string) {
 	}
 }
 
-// findUsedETag assumes that a program without a callback keeps each value that it has read, until it reads that name again.
-func (a *App) findUsedETag() string {
+// listOutdated assumes that a program without a callback keeps each value that it has read, until it reads that name again.
+func (a *App) listOutdated() string {
+	if a.hasCallbacks.Load() {
+		return ""
+	}
 	a.readLock.Lock()
-	held := maps.Clone(*a.taken.all)
-	read := maps.Clone(a.read)
+	taken, held := a.taken, maps.Clone(a.read)
 	a.readLock.Unlock()
+	for name := range taken.All() {
+		held[name] = cmp.Or(held[name], taken)
+	}
 
+	var names []string
 	values := a.current()
-	isOutdated := func(name, old string) bool {
-		now, found := values.Lookup(name)
-		return !found || now != old
+	for name, from := range held {
+		old, wasFound := from.Lookup(name)
+		if now, found := values.Lookup(name); wasFound && (!found || now != old) {
+			names = append(names, name)
+		}
 	}
-	holdsOld := false
-	for name, from := range read {
-		delete(held, name)
-		old, found := from.Lookup(name)
-		holdsOld = holdsOld || found && isOutdated(name, old)
+	if len(names) > outdatedNamesMax {
+		return "*"
 	}
-	for name, old := range held {
-		holdsOld = holdsOld || isOutdated(name, old)
-	}
-
-	if !holdsOld || a.hasCallbacks.Load() {
-		a.using = values.etag
-	}
-	return a.using
+	return strings.Join(names, ",")
 }
 
 func (a *App) findFailure() string {

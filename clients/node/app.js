@@ -8,6 +8,8 @@ import { crc32 } from "node:zlib";
 import { CinnabarError, RESPONSE_MS, ServerError, Servers, choosePause, parseAddresses, readSetting, readToken, warn } from "./servers.js";
 
 const DEFAULT_SOCKET = "/run/cinnabar/edge.sock";
+/** More would not fit into a URL. */
+const OUTDATED_NAMES_MAX = 20;
 
 /** @typedef {{variables: Record<string, string>, base64: Record<string, string>, candidates: string[], skipped: Record<string, string>}} Body */
 /** @typedef {{callback: (values: Values) => unknown, values: Values, failure?: string}} Subscriber With the last values that it was given. */
@@ -124,16 +126,15 @@ class Follower {
     #hasCandidates;
     /** The program's last snapshot. @type {Values | undefined} */
     #taken;
-    /** Where it has read single values since. @type {Map<string, Values>} */
+    /** Where it has read single values. @type {Map<string, Values>} */
     #read = new Map();
-    #using;
 
     /** @param {Edges} edges @param {import("./servers.js").Response} first @param {(message: string) => void} log */
     constructor(edges, first, log) {
         this.#edges = edges;
         this.#log = log;
         this.#values = this.#loaded = new Values(first.body);
-        this.#etag = this.#using = String(first.headers.etag);
+        this.#etag = String(first.headers.etag);
         this.#hasCandidates = first.body.candidates.length > 0;
         this.#warnOfSkipped(this.#values);
         void this.#follow(String(first.headers["cinnabar-position"]));
@@ -144,7 +145,6 @@ class Follower {
     }
 
     snapshot() {
-        this.#read.clear();
         return (this.#taken = this.findValues());
     }
 
@@ -156,14 +156,14 @@ class Follower {
     }
 
     /** Without a callback, a program keeps each value that it has read, until it reads that name again. */
-    #findUsedEtag() {
+    #listOutdated() {
+        if (this.subscribers.length) return "";
         const taken = this.#taken;
         const held = new Map(this.#read);
         if (taken) for (const name of Values.listNames(taken)) held.set(name, held.get(name) ?? taken);
 
-        const isOutdated = held.entries().some(([name, old]) => old.has(name) && Values.differ(old, this.#values, [name]));
-        if (this.subscribers.length || !isOutdated) this.#using = this.#etag;
-        return this.#using;
+        const outdated = [...held].filter(([name, old]) => old.has(name) && Values.differ(old, this.#values, [name]));
+        return outdated.length <= OUTDATED_NAMES_MAX ? outdated.map(([name]) => name).join() : "*";
     }
 
     /** @param {Subscriber["callback"]} callback */
@@ -203,7 +203,8 @@ class Follower {
         while (!signal.aborted) {
             const failure = rejection ?? this.subscribers.find((subscriber) => subscriber.failure)?.failure;
             // After an error, ask without waiting, so that the recovery is logged at once.
-            const query = { using: this.#findUsedEtag(), min_position: position, wait: failures ? "0s" : "10s", ...(failure && { failure }) };
+            const wait = failures ? "0s" : "10s";
+            const query = { using: this.#etag, outdated: this.#listOutdated(), min_position: position, wait, ...(failure && { failure }) };
             let response;
             try {
                 const request = this.#edges.prepare(query, { "if-none-match": received });

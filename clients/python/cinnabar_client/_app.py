@@ -21,6 +21,8 @@ from urllib.parse import quote, urlencode
 from ._servers import RESPONSE_SECONDS, Error, Response, ServerError, Servers, choose_pause, read_setting, read_token
 
 DEFAULT_SOCKET = "/run/cinnabar/edge.sock"
+# More would not fit into a URL.
+OUTDATED_NAMES_MAX = 20
 
 log = logging.getLogger("cinnabar_client")
 
@@ -93,10 +95,9 @@ class _Follower:
 
         self.subscribers: list[_Subscriber] = []
         self._has_changed = False
-        # What the program has read: its last snapshot, and single values since.
+        # What the program has read: its last snapshot, and single values.
         self.taken: dict[str, str | bytes] = {}
         self.read: dict[str, str | bytes | None] = {}
-        self._using = self.values._etag
         self._start()
 
     def _reset(self) -> None:
@@ -140,13 +141,11 @@ class _Follower:
             headers["Authorization"] = f"Bearer {token}"
         return self._servers.send(f"{self._path}?program={self._program}&{urlencode(query)}", headers, None, seconds, ServerError)
 
-    def _find_used_etag(self) -> str:
+    def _list_outdated(self) -> str:
         """Without a callback, a program keeps each value that it has read, until it reads that name again."""
-        values = self.values
-        held = {**self.taken, **self.read}
-        if self.subscribers or all(value in (None, values._all.get(name)) for name, value in held.items()):
-            self._using = values._etag
-        return self._using
+        held = {} if self.subscribers else {**self.taken, **self.read}
+        names = [name for name, value in held.items() if value not in (None, self.values._all.get(name))]
+        return ",".join(names) if len(names) <= OUTDATED_NAMES_MAX else "*"
 
     def _follow(self) -> None:
         self._catch_up()
@@ -155,7 +154,9 @@ class _Follower:
         failures = 0
         while not self._closed.is_set():
             # After an error, ask without waiting, so that the recovery is logged at once.
-            query = {"using": self._find_used_etag(), "min_position": self._position, "wait": "0s" if failures else "10s"}
+            query = {"using": self.values._etag, "min_position": self._position, "wait": "0s" if failures else "10s"}
+            if outdated := self._list_outdated():
+                query["outdated"] = outdated
             if failure := rejection or next((one.failure for one in self.subscribers if one.failure), None):
                 query["failure"] = failure
             try:
@@ -273,7 +274,7 @@ class App:
     def snapshot(self) -> Values:
         """Returns all variables at one moment. Use this for values that belong together, such as a user and a password."""
         values = self._find_values()
-        self._follower.taken, self._follower.read = values._all, {}
+        self._follower.taken = values._all
         return values
 
     def _read(self, name: str) -> Values:

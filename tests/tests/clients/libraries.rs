@@ -510,8 +510,9 @@ async fn program_without_a_callback_holds_a_value_until_it_reads_it_again() {
         scenario.until_held(&format!("python/{name}"), 4).await;
     }
     scenario.until_held("python/DB_USER", 4).await;
+    // They have never read the password.
+    scenario.until_held("python/DB_PASSWORD", 0).await;
 
-    // They have never read the password, so it does not matter.
     scenario.run("get", "user-second").await;
     scenario.until_held("python/DB_USER", 0).await;
     scenario.finish().await;

@@ -29,6 +29,8 @@ use crate::{
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 const ATTEMPT_MIN: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_secs(15);
+/// More would not fit into a URL.
+const OUTDATED_NAMES_MAX: usize = 20;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
 /// Resolves to the failure, if there is one.
@@ -64,7 +66,7 @@ struct Follower {
 #[derive(Default)]
 struct Reads {
     snapshot: Option<Arc<Variables>>,
-    /// Where it has read single values since that snapshot.
+    /// Where it has read single values.
     single: BTreeMap<String, Arc<Variables>>,
 }
 
@@ -76,10 +78,13 @@ impl Reads {
         }
     }
 
-    fn are_outdated(&self, now: &Variables) -> bool {
+    fn list_outdated(&self, now: &Variables) -> String {
         let in_snapshot = self.snapshot.iter().flat_map(|old| old.all.keys().map(move |name| (name, old)));
-        let mut held = in_snapshot.filter(|(name, _)| !self.single.contains_key(*name)).chain(&self.single);
-        held.any(|(name, old)| old.get_bytes(name).is_some_and(|value| now.get_bytes(name) != Some(value)))
+        let held = in_snapshot.filter(|(name, _)| !self.single.contains_key(*name)).chain(&self.single);
+        let outdated =
+            held.filter(|(name, old)| old.get_bytes(name).is_some_and(|value| now.get_bytes(name) != Some(value)));
+        let names = Vec::from_iter(outdated.map(|(name, _)| name.as_str()));
+        if names.len() <= OUTDATED_NAMES_MAX { names.join(",") } else { "*".to_owned() }
     }
 }
 
@@ -149,7 +154,7 @@ impl App {
     /// Returns all variables at one moment. Use this for values that belong together, such as a user and a password.
     pub fn snapshot(&self) -> Arc<Variables> {
         let values = self.find_values();
-        *self.follower.reads.lock() = Reads { snapshot: Some(values.clone()), single: BTreeMap::new() };
+        self.follower.reads.lock().snapshot = Some(values.clone());
         values
     }
 
@@ -287,22 +292,19 @@ impl Follower {
     async fn follow(self: Arc<Self>, mut position: Position) {
         let Self { client, path, .. } = &*self;
         let mut received = self.loaded.etag.clone();
-        let mut used = received.clone();
         let mut rejection: Option<String> = None;
         let mut failures = 0;
         loop {
             let subscribers = self.subscribers.lock().await;
             let lasting = subscribers.iter().find_map(|subscriber| subscriber.failure.clone());
-            let current = self.current();
-            if !subscribers.is_empty() || !self.reads.lock().are_outdated(&current) {
-                used.clone_from(&current.etag);
-            }
-            drop((subscribers, current));
+            let outdated =
+                if subscribers.is_empty() { self.reads.lock().list_outdated(&self.current()) } else { String::new() };
+            drop(subscribers);
 
             let failure = rejection.clone().or(lasting).map(|text| format!("&failure={}", escape(&text)));
             // After an error, ask without waiting, so that the recovery is logged at once.
             let wait = if failures == 0 { "10s" } else { "0s" };
-            let using = escape(&used);
+            let using = format!("{}&outdated={}", escape(&self.current().etag), escape(&outdated));
             let target =
                 format!("{path}&using={using}&min_position={position}&wait={wait}{}", failure.unwrap_or_default());
 

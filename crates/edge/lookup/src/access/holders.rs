@@ -66,7 +66,7 @@ pub(crate) struct UseReport {
     pub(crate) tags: BTreeMap<u64, bool>,
     /// The versions in `tags` that the consumer may still read.
     pub(crate) values: Vec<(SecretId, Holding)>,
-    /// The secrets whose last values the client keeps, although it no longer gets them.
+    /// The secrets whose last values the client keeps, although it no longer gets them or has newer ones.
     pub(crate) kept: BTreeSet<SecretId>,
 
     pub(crate) is_partial: bool,

@@ -199,7 +199,7 @@ async fn use_variables(fixture: &Fixture, caller: &Caller, connection: Option<&O
 async fn use_variables_as(fixture: &Fixture, caller: &Caller, program: u64, connection: Option<&OpenConnection>) {
     let watch = VariableWatch::new(fixture.lookup.clone(), caller.clone(), consumer("worker/web"), unbounded());
     let tag = Some(watch.authorize(true).await.unwrap().head.tag);
-    watch.record_use(VariablesUse { using: tag, received: tag, failure: None, program, connection });
+    watch.record_use(VariablesUse { using: tag, outdated: "", received: tag, failure: None, program, connection });
     drop(fixture.serving.collect_accesses());
 }
 

@@ -92,6 +92,8 @@ pub struct Variables {
 pub struct VariablesUse<'a> {
     /// The values that it runs with.
     pub using: Option<VariablesTag>,
+    /// The variables of which it still runs with an older value, separated by commas.
+    pub outdated: &'a str,
     /// The last values that it has received.
     pub received: Option<VariablesTag>,
     /// Why it could not load those.
@@ -220,7 +222,12 @@ impl VariableSet {
     fn record_use(&self, lookup: &Lookup, view: &View, caller: &Caller, said: VariablesUse<'_>) {
         let serving = lookup.serving();
         let reader = caller.describe(serving, Some(&view.state));
-        let is_current = said.using == Some(self.tag());
+        let outdated = BTreeSet::from_iter(said.outdated.split(',').filter(|name| !name.is_empty()));
+        let is_outdated = |passed: &PassedValue<'_>| outdated.contains(passed.name.variable.as_str());
+        let mut kept = BTreeSet::from_iter(self.list_passed().filter(is_outdated).map(|passed| passed.secret));
+        // Any other name may be that of a deleted secret, so the reader then keeps all that it has.
+        let knows_outdated = self.list_passed().filter(is_outdated).count() == outdated.len();
+        let is_current = said.using == Some(self.tag()) && knows_outdated;
         let has_kept_old_values = said.using != said.received;
 
         let is_about_these_rollouts = said.received.is_some_and(|tag| tag.rollouts == self.tag().rollouts);
@@ -251,10 +258,13 @@ impl VariableSet {
         let is_failing = said.failure.is_some() && !has_kept_old_values;
         // A library stays connected, and keeps the last value of a name that is skipped. A script with curl does neither.
         let is_library = reader.origin.kind == ReaderKind::Requests;
+        if is_library {
+            kept.extend(self.list_skipped_secrets());
+        }
         let report = UseReport {
-            tags: self.list_passed().map(|passed| (passed.value.tag.0, is_working)).collect(),
+            tags: self.list_passed().map(|passed| (passed.value.tag.0, is_working && !is_outdated(&passed))).collect(),
             values: self.list_passed().map(hold).collect(),
-            kept: if is_library { self.list_skipped_secrets() } else { BTreeSet::new() },
+            kept,
             is_partial: !is_working,
             only_adds: !is_current,
             is_following: true,

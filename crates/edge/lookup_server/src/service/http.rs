@@ -59,6 +59,7 @@ pub(super) struct UrlTarget {
     pub(super) freshness: FreshnessTarget,
     pub(super) wait: Option<Duration>,
     pub(super) using: Option<String>,
+    pub(super) outdated: String,
     pub(super) program: u64,
     pub(super) failure: Option<String>,
     result: Option<CandidateResult<'static>>,
@@ -385,11 +386,13 @@ fn parse_query(target: &mut UrlTarget, query: &str) -> Result<(), HttpError> {
         };
         match &*name {
             "using" if target.wants_variables => target.using = Some(value.to_string()),
+            "outdated" if target.wants_variables => target.outdated = value.to_string(),
             "program" if target.wants_variables => {
                 target.program = value.parse().map_err(|_| FieldError::new("program", "is not a number"))?;
             }
             name if target.wants_variables && !["max_age", "min_position", "wait", "failure"].contains(&name) => {
-                let reason = "has an unknown parameter: use max_age, min_position, wait, using, program or failure";
+                let reason =
+                    "has an unknown parameter: use max_age, min_position, wait, using, outdated, program or failure";
                 return Err(FieldError::new("query", reason).into());
             }
             "previous" if matches!(&*value, "" | "true" | "1") => target.set_version(VersionChoice::Previous)?,

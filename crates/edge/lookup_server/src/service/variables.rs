@@ -167,7 +167,7 @@ fn read_use<'a>(
         Some("") => None,
         Some(tag) => Some(VariablesTag::parse(tag).ok_or_else(|| FieldError::new("using", "is not an ETag"))?),
     };
-    Ok(Some(VariablesUse { using, received, failure, program: target.program, connection }))
+    Ok(Some(VariablesUse { using, outdated: &target.outdated, received, failure, program: target.program, connection }))
 }
 
 fn add_head(mut response: Response<Body>, head: VariablesHead) -> Response<Body> {

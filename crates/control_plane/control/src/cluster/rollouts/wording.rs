@@ -76,7 +76,10 @@ fn describe_obstacle(
                 }
                 ReaderState::Holding => format!("{reader} has not reread {secret}: restart it to try the new value"),
                 ReaderState::Following => {
-                    format!("{reader} is not running with the new value of {secret} yet, or its command or check fails")
+                    format!(
+                        "{reader} is not running with the new value of {secret} yet, or its command or check fails. \
+                         Restart a program that reads it only once"
+                    )
                 }
                 ReaderState::Unconfirmed => {
                     format!(
