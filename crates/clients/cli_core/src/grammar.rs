@@ -353,6 +353,9 @@ pub enum ContextCommand {
         /// Do not ask for a token; get one later with `cinnabar login`. An existing context keeps its token
         #[arg(long)]
         no_token: bool,
+        /// Replace a lasting Super Administrator token with a lesser or shorter-lived one, without asking
+        #[arg(long)]
+        yes: bool,
         /// Comma-separated remote edges for `exec`, `get` and `render`, each as `https://HOST:PORT`
         #[arg(long, value_name = "URL", value_delimiter = ',')]
         edge: Vec<String>,

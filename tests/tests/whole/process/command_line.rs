@@ -206,6 +206,11 @@ async fn check_login(dev: &Dev, cli: &Cli) {
         assert_eq!(fs::read_to_string(dev.path("contexts.toml")).unwrap(), before);
     }
 
+    let ca = dev.path("exported-ca.pem");
+    cli.ok(&["cluster", "ca", "export", &ca]).await;
+    let added = cli.pipe(&with_newline, &["context", "add", "dev", "--control", "127.0.0.1:1", "--ca", &ca]).await;
+    assert!(added.code == 2 && added.stderr.contains("its only copy"), "{added:?}");
+
     let run = cli.pipe(&with_newline, &["login", "--yes"]).await;
     assert!(run.code == 0 && run.stdout.contains("reporter") && !format!("{run:?}").contains(token), "{run:?}");
     assert_eq!(cli.ok(&["whoami", "--format", "json"]).await.json()["name"], "ci");

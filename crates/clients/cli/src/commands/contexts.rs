@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::{
     connection_line::{self, NewTrust, TrustSource, share_authority},
-    environment,
+    environment, login,
 };
 
 const DISCOVERY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
@@ -37,7 +37,16 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
             session.out.say(&format!("{name} is now the current context"));
             Ok(())
         }
-        ContextCommand::Add { name, control, ca, ca_fingerprint, no_token, edge: edge_urls, consumer_token_file } => {
+        ContextCommand::Add {
+            name,
+            control,
+            ca,
+            ca_fingerprint,
+            no_token,
+            edge: edge_urls,
+            consumer_token_file,
+            yes,
+        } => {
             edge_urls.iter().try_for_each(|url| client::parse_edge_urls(url).map(drop)).map_err(Failure::usage)?;
             let consumer_token_file =
                 consumer_token_file.map(std::path::absolute).transpose().map_err(cli_core::misused)?;
@@ -72,6 +81,9 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
                 proxy,
                 ..Context::default()
             };
+            if !no_token && !yes {
+                confirm_replacement(session, &name, &context).await?;
+            }
             add(session, &path, name, context, trust.source, no_token).await
         }
         ContextCommand::Ca { name, ca } => {
@@ -118,6 +130,23 @@ fn list(session: &Session) -> Result<(), Failure> {
         let mark = if row.current { "*" } else { "" };
         vec![mark.into(), row.name.clone(), row.control.clone(), or_dash(&row.account), or_dash(&row.edges.join(","))]
     })
+}
+
+/// A token that its cluster does not confirm has no rights to lose.
+async fn confirm_replacement(session: &Session, name: &str, new: &Context) -> Result<(), Failure> {
+    let identify = async |context: &Context| {
+        make_quick_client(context, context.addresses())
+            .ok()?
+            .impatient()
+            .who_am_i(wire::v1::WhoAmIRequest {})
+            .await
+            .ok()
+    };
+    let Some(saved) = session.contexts()?.contexts.remove(name).filter(|saved| saved.token != new.token) else {
+        return Ok(());
+    };
+    let Some(saved) = identify(&saved).await else { return Ok(()) };
+    login::confirm_loss_of_administrator(session, name, &saved, &identify(new).await.unwrap_or_default())
 }
 
 /// Saves `context`, replacing any context of the same name.

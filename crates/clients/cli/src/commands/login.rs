@@ -34,8 +34,11 @@ pub(super) async fn run(session: &Session, arguments: LoginArgs) -> Result<(), F
 
     let token = Token::new(text.clone()).map_err(|error| Failure::usage(error.to_string()))?;
     let reply = session.control_as(Some(token))?.who_am_i(v1::WhoAmIRequest {}).await?;
-    if !is_oidc && !arguments.yes {
-        confirm_loss_of_administrator(session, &name, &reply).await?;
+    if !is_oidc
+        && !arguments.yes
+        && let Some(saved) = find_long_lived_token(session).await?
+    {
+        confirm_loss_of_administrator(session, &name, &saved, &reply)?;
     }
 
     Contexts::change(&Contexts::path()?, |contexts| {
@@ -112,12 +115,14 @@ async fn find_long_lived_token(session: &Session) -> Result<Option<v1::WhoAmIRep
     let Ok(client) = session.control() else { return Ok(None) };
 
     match client.who_am_i(v1::WhoAmIRequest {}).await {
-        Ok(caller) if caller.expires_ms == 0 || caller.expires_ms > RealClock::wall_millis() + LOGIN_MS_MAX => {
-            Ok(Some(caller))
-        }
+        Ok(caller) if is_long_lived(&caller) => Ok(Some(caller)),
         Err(error) if !rejects_caller(error.kind()) => Err(error.into()),
         _ => Ok(None),
     }
+}
+
+fn is_long_lived(caller: &v1::WhoAmIReply) -> bool {
+    caller.expires_ms == 0 || caller.expires_ms > RealClock::wall_millis() + LOGIN_MS_MAX
 }
 
 async fn protect_long_lived_token(session: &Session, name: &str) -> Result<(), Failure> {
@@ -137,10 +142,14 @@ fn administers_cluster(caller: &v1::WhoAmIReply) -> bool {
 }
 
 /// Asks unless the new token could issue another like the saved one.
-async fn confirm_loss_of_administrator(session: &Session, context: &str, new: &v1::WhoAmIReply) -> Result<(), Failure> {
-    let Some(saved) = find_long_lived_token(session).await?.filter(administers_cluster) else { return Ok(()) };
+pub(super) fn confirm_loss_of_administrator(
+    session: &Session,
+    context: &str,
+    saved: &v1::WhoAmIReply,
+    new: &v1::WhoAmIReply,
+) -> Result<(), Failure> {
     let lasts_as_long = new.expires_ms == 0 || saved.expires_ms != 0 && new.expires_ms >= saved.expires_ms;
-    if administers_cluster(new) && lasts_as_long {
+    if !is_long_lived(saved) || !administers_cluster(saved) || administers_cluster(new) && lasts_as_long {
         return Ok(());
     }
 
