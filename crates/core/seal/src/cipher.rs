@@ -21,6 +21,8 @@ pub(crate) const NONCE_BYTES: usize = 12;
 pub(crate) const TAG_BYTES: usize = 16;
 /// More stack than HMAC-SHA256 uses. The tests in `tests/seal/stack.rs` fail if it is too little.
 const HASH_STACK_BYTES: usize = 2048;
+/// The same for AES-GCM. With vector instructions, it keeps dozens of blocks of plaintext on the stack.
+const CIPHER_STACK_BYTES: usize = 8192;
 
 // Fails to compile if a library stops wiping its state on drop. HMAC cannot be checked directly, because it does not
 // implement `ZeroizeOnDrop`. It consists of two SHA-256 states and a block buffer, which wipe themselves.
@@ -78,7 +80,8 @@ pub(crate) fn seal_into(
     let defect = || SealError::Defect { operation: "seal" };
     let (text, tag_out) = out.split_at_mut_checked(plain.len()).ok_or_else(defect)?;
     let buffer = InOutBuf::new(plain, text).map_err(|_| defect())?;
-    let tag = cipher.encrypt_inout_detached(&Nonce::from(*nonce), associated_data, buffer).map_err(|_| defect())?;
+    let encrypt = || cipher.encrypt_inout_detached(&Nonce::from(*nonce), associated_data, buffer);
+    let tag = wipe_stack_after::<CIPHER_STACK_BYTES, _>(encrypt).map_err(|_| defect())?;
 
     if tag_out.len() != tag.len() {
         return Err(defect());
@@ -100,20 +103,25 @@ pub(crate) fn open_into(
     let buffer = InOutBuf::new(text, out).ok()?;
     let nonce: &Nonce<_> = nonce.try_into().ok()?;
     let tag: &Tag = tag.try_into().ok()?;
-    cipher.decrypt_inout_detached(nonce, associated_data, buffer, tag).ok()
+    wipe_stack_after::<CIPHER_STACK_BYTES, _>(|| cipher.decrypt_inout_detached(nonce, associated_data, buffer, tag))
+        .ok()
 }
 
 /// Runs `hash`, and wipes the stack that it used. A hasher buffers the end of its input, and each move of the hasher
 /// leaves a copy of that buffer behind.
 pub(crate) fn hash_secret(hash: impl FnOnce() -> [u8; 32]) -> [u8; 32] {
+    wipe_stack_after::<HASH_STACK_BYTES, _>(hash)
+}
+
+fn wipe_stack_after<const BYTES: usize, T>(work: impl FnOnce() -> T) -> T {
     #[inline(never)]
-    fn run(hash: impl FnOnce() -> [u8; 32]) -> [u8; 32] {
-        hash()
+    fn run<T>(work: impl FnOnce() -> T) -> T {
+        work()
     }
 
-    let digest = run(hash);
-    zeroize::zeroize_stack::<HASH_STACK_BYTES>();
-    digest
+    let result = run(work);
+    zeroize::zeroize_stack::<BYTES>();
+    result
 }
 
 /// A truncated SHA-256 of a file's content. Detects corruption, but not tampering.
