@@ -450,8 +450,14 @@ async fn crash_beside_healthy_processes(mut scenario: Scenario) {
         (listed.matches("exited early").count() >= Scenario::APPS.len()).then_some(()).ok_or(listed)
     })
     .await;
+
+    // A rollout shows an edge's report before the leader has acted on it.
     for app in Scenario::APPS {
-        assert_eq!(scenario.run_cli(&format!("rollout show {app}/DB_USER")).await["state"], "failed");
+        until("the rollback", async || {
+            let shown = scenario.run_cli(&format!("rollout show {app}/DB_USER")).await;
+            (shown["state"] == "failed").then_some(()).ok_or_else(|| shown.to_string())
+        })
+        .await;
     }
 }
 
