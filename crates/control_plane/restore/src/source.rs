@@ -60,7 +60,15 @@ impl Source {
                 let mut source = Self::read_data(dir)?;
                 // The node's own audit log may begin when it joined, but its backups have the earlier entries too.
                 let backups = config.backups.choose_directory(dir);
-                source.audit_files = directory::follow_audit_files(&backups, source.find_audit_start()?, recovery);
+                let start = source.find_audit_start()?;
+                source.audit_files = directory::follow_audit_files(&backups, start, recovery);
+                if start.sequence > 0 && source.audit_files.as_ref().is_none_or(AuditChain::is_empty) {
+                    let (first, backups) = (start.sequence + 1, backups.display());
+                    let note = format!(
+                        "the audit log begins at entry {first}: {backups} has no readable file with earlier ones"
+                    );
+                    source.terms.notes.push(note);
+                }
                 source
             }
             (None, None) => return Err(RestoreError::usage("name a backup directory or file, or use --from-data")),

@@ -159,6 +159,10 @@ impl AuditFiles {
 }
 
 impl AuditChain {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Reads the entries again, a file at a time.
     pub(crate) fn read(&self, recovery: &RecoveryKey) -> impl Iterator<Item = Result<Vec<AuditEntry>>> {
         self.0.iter().map(|piece| read_again(&piece.path, piece.last, recovery))

@@ -239,12 +239,14 @@ async fn restore_from_a_late_nodes_data_has_the_whole_audit_log() {
     fixture.stop("two");
     fixture.stop("one");
     fs::remove_dir_all(fixture.at("one/backups")).unwrap();
-    fixture.copy("two/backups", "one/backups");
 
     fixture.copy("one/control", "two/control/control");
     assert!(fixture.run_restore(2, "--from-data ~/two/control").await.contains("contains another data directory"));
     fs::remove_dir_all(fixture.at("two/control/control")).unwrap();
 
+    assert!(fixture.run_restore(0, "--from-data ~/two/control").await.contains("the audit log begins at entry"));
+    let _ = fs::remove_dir_all(fixture.at("one/backups"));
+    fixture.copy("two/backups", "one/backups");
     fixture.restore_on_hold("--from-data ~/two/control").await;
     fixture.take_over("--keep one-edge --confirm-access").await;
     fixture.assert_audit_log_is_whole().await;
