@@ -211,6 +211,12 @@ async fn check_login(dev: &Dev, cli: &Cli) {
     let added = cli.pipe(&with_newline, &["context", "add", "dev", "--control", "127.0.0.1:1", "--ca", &ca]).await;
     assert!(added.code == 2 && added.stderr.contains("its only copy"), "{added:?}");
 
+    let add_offline = ["context", "add", "offline", "--control", "127.0.0.1:1", "--ca", &ca];
+    assert_eq!(cli.pipe(&with_newline, &add_offline).await.code, 0);
+    let added = cli.pipe(brief["token"].as_str().unwrap().as_bytes(), &add_offline).await;
+    assert!(added.code == 2 && added.stderr.contains("cannot be checked"), "{added:?}");
+    cli.ok(&["context", "remove", "offline"]).await;
+
     let run = cli.pipe(&with_newline, &["login", "--yes"]).await;
     assert!(run.code == 0 && run.stdout.contains("reporter") && !format!("{run:?}").contains(token), "{run:?}");
     assert_eq!(cli.ok(&["whoami", "--format", "json"]).await.json()["name"], "ci");

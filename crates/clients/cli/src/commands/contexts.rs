@@ -132,21 +132,26 @@ fn list(session: &Session) -> Result<(), Failure> {
     })
 }
 
-/// A token that its cluster does not confirm has no rights to lose.
+/// A token that its cluster rejects has no rights to lose. One that cannot be checked may have all of them.
 async fn confirm_replacement(session: &Session, name: &str, new: &Context) -> Result<(), Failure> {
+    let is_at_risk = |saved: &Context| !saved.token.is_empty() && !saved.oidc && saved.token != new.token;
+    let Some(saved) = session.contexts()?.contexts.remove(name).filter(is_at_risk) else { return Ok(()) };
+
     let identify = async |context: &Context| {
-        make_quick_client(context, context.addresses())
-            .ok()?
-            .impatient()
-            .who_am_i(wire::v1::WhoAmIRequest {})
-            .await
-            .ok()
+        let client = make_quick_client(context, context.addresses()).ok()?;
+        Some(client.impatient().who_am_i(wire::v1::WhoAmIRequest {}).await)
     };
-    let Some(saved) = session.contexts()?.contexts.remove(name).filter(|saved| saved.token != new.token) else {
-        return Ok(());
-    };
-    let Some(saved) = identify(&saved).await else { return Ok(()) };
-    login::confirm_loss_of_administrator(session, name, &saved, &identify(new).await.unwrap_or_default())
+    let new = identify(new).await.and_then(Result::ok).unwrap_or_default();
+    match identify(&saved).await {
+        Some(Ok(saved)) => login::confirm_loss_of_administrator(session, name, &saved, &new),
+        Some(Err(error)) if !cli_core::rejects_caller(error.kind()) && !login::administers_cluster(&new) => {
+            let what = format!(
+                "this replaces the token in context {name}, which cannot be checked while its cluster is unreachable"
+            );
+            session.prompt_to_continue(&what, false)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Saves `context`, replacing any context of the same name.

@@ -136,7 +136,7 @@ async fn protect_long_lived_token(session: &Session, name: &str) -> Result<(), F
     Err(Failure::with_kind(ErrorKind::Precondition, message))
 }
 
-fn administers_cluster(caller: &v1::WhoAmIReply) -> bool {
+pub(super) fn administers_cluster(caller: &v1::WhoAmIReply) -> bool {
     let is_unlimited = |grant: &v1::TokenGrant| grant.role == "super-administrator" && grant.account.is_empty();
     caller.permission == "edit" && caller.grants.iter().any(is_unlimited)
 }
