@@ -24,6 +24,7 @@ use tests::{
     process::{Ports, until},
     support::dev::Dev,
 };
+use types::FeatureLevel;
 
 use self::{
     cluster::{Cluster, RELEASED_KEEPER},
@@ -72,6 +73,15 @@ impl Release {
             .unwrap_or_else(|error| panic!("{}: {error}; `tests/released/make` writes it", path.display()))
     }
 
+    fn read_level(&self) -> FeatureLevel {
+        FeatureLevel::new(self.read("level").trim().parse().unwrap())
+    }
+
+    /// Older data raises itself to the minimum level.
+    fn find_level_after_upgrade(&self) -> FeatureLevel {
+        self.read_level().max(FEATURE_LEVEL_MIN)
+    }
+
     /// Whether this release supports Workers. The first release did not.
     fn has_workers(&self) -> bool {
         self.dir.join("workers.txt").exists()
@@ -86,7 +96,7 @@ impl Release {
 /// A node that is limited to a lower level stands for one that was not upgraded.
 #[tokio::test]
 async fn data_below_the_minimum_level_serves_lookups_and_revocations() {
-    for release in releases().filter(|release| release.dir != last_release().dir) {
+    for release in releases().filter(|release| release.read_level() < FEATURE_LEVEL_MIN) {
         let cluster = Cluster::unpack(&release);
         let _control = cluster.start_control_below_minimum().await;
         let _edge = cluster.start_edge().await;
@@ -120,7 +130,7 @@ async fn old_data_survives_raising_the_feature_level() {
         let cluster = Cluster::unpack(&release);
         let control = cluster.start_control().await;
         let edge = cluster.start_edge().await;
-        assert_eq!(cluster.read_level().await, FEATURE_LEVEL_MIN);
+        assert_eq!(cluster.read_level().await, release.find_level_after_upgrade());
         compare_responses(&release, &cluster).await;
 
         cluster.raise_to_highest_level().await;
@@ -131,10 +141,10 @@ async fn old_data_survives_raising_the_feature_level() {
         compare_responses(&release, &cluster).await;
         write_and_undelete(&cluster).await;
 
-        // Restoring the release's backup returns the cluster to the minimum level and the older value, and the edge must follow.
+        // Restoring the release's backup returns the cluster to its first level and the older value, and the edge must follow.
         control.kill();
         let control = cluster.restore_backup("state.cbsnap").await;
-        assert_eq!(cluster.read_level().await, FEATURE_LEVEL_MIN);
+        assert_eq!(cluster.read_level().await, release.find_level_after_upgrade());
         wait_for_old_values(&release, &cluster).await;
 
         cluster.raise_to_highest_level().await;
@@ -314,35 +324,21 @@ fn uncomment(sample: &str) -> String {
 #[test]
 fn changelog_names_everything_that_the_last_release_had_and_this_build_lacks() {
     let offered = surface::list_surface();
-    let release = last_release();
-    let file = release.dir.join("surface.txt");
-    if !file.exists() && std::env::var_os("CINNABAR_REGENERATE").is_some() {
-        fs::write(
-            &file,
-            offered
-                .iter()
-                .map(|line| {
-                    format!(
-                        "{line}
-"
-                    )
-                })
-                .collect::<String>(),
-        )
-        .unwrap();
-    }
-
     let changes = include_str!("../../../CHANGELOG.md").split("\n## ").nth(1).unwrap();
-    let released = release.read("surface.txt");
-    let removed = released.lines().filter(|line| !offered.contains(*line));
-    let missing: Vec<&str> = removed.filter(|line| !surface::is_announced(line, &offered, changes)).collect();
-    assert!(
-        missing.is_empty(),
-        "programs may depend on these. Put them back, or give the upgrade step in the changelog:
-  {}",
-        missing.join(
-            "
-  "
-        )
-    );
+
+    for release in releases().filter(|release| release.read_level() >= last_release().read_level()) {
+        let file = release.dir.join("surface.txt");
+        if !file.exists() && std::env::var_os("CINNABAR_REGENERATE").is_some() {
+            fs::write(&file, offered.iter().map(|line| format!("{line}\n")).collect::<String>()).unwrap();
+        }
+
+        let released = release.read("surface.txt");
+        let removed = released.lines().filter(|line| !offered.contains(*line));
+        let missing: Vec<&str> = removed.filter(|line| !surface::is_announced(line, &offered, changes)).collect();
+        assert!(
+            missing.is_empty(),
+            "programs may depend on these. Put them back, or give the upgrade step in the changelog:\n  {}",
+            missing.join("\n  ")
+        );
+    }
 }

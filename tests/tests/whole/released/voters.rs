@@ -4,7 +4,6 @@
 use std::{collections::BTreeMap, fs, net::SocketAddr, path::PathBuf};
 
 use cli_core::{Contexts, EdgeContext};
-use state::FEATURE_LEVEL_MIN;
 use tempfile::TempDir;
 use tests::process::{Cli, Ports, Server, WallClock, until};
 
@@ -150,9 +149,10 @@ async fn open_write_and_restore(release: &Release) {
     let voters = cluster.start("control", &VOTERS).await;
     let _relay = cluster.start("edge", if cluster.has_relay() { &[RELAY] } else { &[] }).await;
     cluster.until_responses_match().await;
-    until("the cluster to raise itself", async || match read_level(&cluster.cli).await {
-        FEATURE_LEVEL_MIN => Ok(()),
-        level => Err(level.to_string()),
+    let level = release.find_level_after_upgrade();
+    until("the cluster to raise itself", async || {
+        let found = read_level(&cluster.cli).await;
+        if found == level { Ok(()) } else { Err(found.to_string()) }
     })
     .await;
 
@@ -173,16 +173,21 @@ async fn open_write_and_restore(release: &Release) {
     let health = cluster.nodes[VOTERS[0]].health;
     let mut restored = launch(cluster.dir.path(), VOTERS[0], "control", &[], &cluster.clock.environment(), health);
 
-    // The release wrote no log, and its feature level cannot suspend what may have been revoked since.
+    // The backups lack the last changes. Below level 12, a take-over cannot suspend what may have been revoked since.
+    let needs_confirmation = level.get() < 12;
     until("the plan with the edge's value", async || {
         let run = cluster.cli.try_run(&["cluster", "take-over", "--config", &config, "--dry-run"]).await;
-        let is_expected = run.stdout.contains("changed secret web/DB") && run.stderr.contains("--confirm-access");
-        if is_expected && run.code != 0 { Ok(()) } else { Err(format!("{run:?}")) }
+        let is_blocked = run.code != 0 && run.stderr.contains("--confirm-access");
+        if run.stdout.contains("changed secret web/DB") && is_blocked == needs_confirmation {
+            Ok(())
+        } else {
+            Err(format!("{run:?}"))
+        }
     })
     .await;
     take_over(&cluster.cli, &["--config", &config, "--recovery-key-file", &key]).await;
     until_ready(&mut restored).await;
-    assert_eq!(read_level(&cluster.cli).await, FEATURE_LEVEL_MIN);
+    assert_eq!(read_level(&cluster.cli).await, level);
 
     let written = cluster.cli.pipe(b"five", &["secret", "set", "web/DB", "--wait"]).await;
     assert_eq!(written.code, 0, "{written:?}");
