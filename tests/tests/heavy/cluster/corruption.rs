@@ -96,6 +96,11 @@ impl Victim {
             .into_iter()
             .map(|file| file.strip_prefix(&self.dir).unwrap().to_owned())
             .collect();
+
+        // Each start adds a part to the backup log, so the last file of each backup directory stands for the others.
+        self.names.reverse();
+        self.names.dedup_by(|name, later| name.starts_with("backups") && name.parent() == later.parent());
+        self.names.reverse();
         assert!(self.names.len() > 10, "{:?}", self.names);
     }
 
