@@ -60,7 +60,7 @@ pub(super) struct Identity {
 impl Identity {
     /// Sends an empty read report. Like a real edge, it opens a new connection for the call.
     pub(super) async fn report_readers(&self, upstream: SocketAddr) -> Result<()> {
-        let mut client = ReadsClient::new(self.load_tls()?.channel(&upstream.to_string().parse()?));
+        let mut client = ReadsClient::new(self.load_tls()?.for_node_calls().channel(&upstream.to_string().parse()?));
         client.report(ReadsReport::default()).await.map(drop).context("a read report failed")
     }
 
