@@ -63,7 +63,8 @@ impl Source {
                 let start = source.find_audit_start()?;
                 source.audit_files = directory::follow_audit_files(&backups, start, recovery);
                 if start.sequence > 0 && source.audit_files.as_ref().is_none_or(AuditChain::is_empty) {
-                    let (first, backups) = (start.sequence + 1, backups.display());
+                    let first = start.sequence + 1;
+                    let backups = backups.display();
                     let note = format!(
                         "the audit log begins at entry {first}: {backups} has no readable file with earlier ones"
                     );
